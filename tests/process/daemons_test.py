@@ -158,10 +158,10 @@ def test_children_that_it_never_started_leave_no_zombies(daemon, tmp_path, argv)
 AT_NICENESS = "import os, sys; os.setpriority(os.PRIO_PROCESS, 0, int(sys.argv[1])); os.execvp(sys.argv[2], sys.argv[2:])"
 
 
-@pytest.mark.parametrize("given, wanted", [(0, -10), (5, 5)])
+@pytest.mark.parametrize("given, wanted", [(0, -10), (1, 1)])
 def test_a_coordinator_goes_first_where_that_is_allowed_and_nobody_said_otherwise(tmp_path, given, wanted):
     if subprocess.run([sys.executable, "-c", AT_NICENESS, "-10", "true"], capture_output=True, check=False).returncode != 0:
-        given, wanted = 19, 19
+        given = wanted = max(1, os.getpriority(os.PRIO_PROCESS, 0))             # no nicer than needed: on a busy machine it would hardly run
     process = Process("c", [sys.executable, "-c", AT_NICENESS, given, binary(), "coordinator", "--port", free_port(), "--ephemeral"], tmp_path).start()
     process.wait_line(" listening ")
     assert os.getpriority(os.PRIO_PROCESS, process.pid) == wanted
