@@ -9,8 +9,8 @@
 uint32_t shape_vectors_here(const struct shape_vectors *out[SHAPE_VECTORS])
 {
     uint32_t count = 0;
-#ifdef __SSE2__
-    out[count++] = &shape_vectors_sse2;
+#ifdef __x86_64__
+    if (__builtin_cpu_supports("avx2") && __builtin_cpu_supports("bmi") && __builtin_cpu_supports("bmi2")) out[count++] = &shape_vectors_avx2;
 #endif
     out[count++] = &shape_vectors_portable;
     return count;

@@ -113,7 +113,7 @@ struct shape_vectors {
     bool (*walk)(struct shape_walk *walk, struct shape_step *steps, uint32_t steps_count);
 };
 #define SHAPE_VECTORS 2u
-extern const struct shape_vectors shape_vectors_portable, shape_vectors_sse2;
+extern const struct shape_vectors shape_vectors_portable, shape_vectors_avx2;
 /* Those that this processor runs, the fastest first. Returns how many. */
 uint32_t shape_vectors_here(const struct shape_vectors *out[SHAPE_VECTORS]);
 

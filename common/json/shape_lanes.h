@@ -2,6 +2,7 @@
  *   LANES
  *   lanes_load(at), lanes_stops(v): quote, backslash, control; lanes_high(v): not ASCII; lanes_digits(v); lanes_quotes(v);
  *   lanes_commas(v): each a mask with a bit a byte
+ *   bits_first(bits): the place of the lowest one; any number if there is none
  * No byte beyond the end of a message is loaded: where no whole vector is left, it is loaded from the end backwards, and the masks are
  * shifted. */
 #pragma once
@@ -14,18 +15,6 @@ static inline uint64_t bits_parity(uint64_t bits)
 {
     for (uint32_t i = 1; i < 64; i *= 2) bits ^= bits << i;
     return bits;
-}
-
-static inline uint32_t bits_count(uint64_t bits)            /* not every x86-64 has an instruction for it, and a call takes longer */
-{
-    bits -= bits >> 1 & UINT64_MAX / 3;
-    bits = (bits & UINT64_MAX / 5) + (bits >> 2 & UINT64_MAX / 5);
-    return (uint32_t)(((bits + (bits >> 4)) & UINT64_MAX / 17) * (UINT64_MAX / 255) >> 56);
-}
-
-static inline uint32_t bits_first(uint64_t bits)
-{
-    return bits == 0 ? 0 : (uint32_t)__builtin_ctzll(bits);
 }
 
 struct block {                /* 64 bytes */
@@ -65,7 +54,7 @@ static inline struct block last_block(struct text source, uint32_t left)
 /* Four at a time without a look at how many there are: mostly it is no more. */
 static inline uint32_t *put_marks(uint32_t *out, uint32_t at, uint64_t bits)
 {
-    uint32_t *end = out + bits_count(bits);
+    uint32_t *end = out + __builtin_popcountll(bits);
     do {
         volatile uint32_t *next = out;                      /* or the compiler makes a vector of them, one by one */
         for (uint32_t i = 0; i < 4; i++, bits &= bits - 1) next[i] = at + bits_first(bits);

@@ -75,5 +75,10 @@ static inline bool span_fits_behind(const char *at, const struct shape_span *spa
     return misfits == 0;
 }
 
+static inline uint32_t bits_first(uint64_t bits)
+{
+    return (uint32_t)__builtin_ctzll(bits | UINT64_C(1) << 63);
+}
+
 #include "common/json/shape_lanes.h"
 #include "common/json/shape_walk.h"
