@@ -27,15 +27,25 @@ static inline uint64_t split_digits(uint32_t value)
     return tens | (pairs - tens * 10) << 8;
 }
 
-/* Returns how many digits; up to seven bytes behind them are written, too. */
-static size_t write_digits(char *out, uint64_t value)
+/* Of eight digits those behind the leading zeros, but the last `kept` anyway. Returns how many; eight bytes are written. */
+static inline size_t write_first_digits(char *out, uint64_t digits, unsigned kept)
 {
-    size_t before = value < 100000000 ? 0 : write_digits(out, value / 100000000);
-    uint64_t digits = split_digits((uint32_t)(before == 0 ? value : value % 100000000));
-    unsigned zeros = before > 0 ? 0 : (unsigned)__builtin_ctzll(digits | UINT64_C(1) << 56) / 8;       /* the last digit stays */
+    unsigned zeros = (unsigned)__builtin_ctzll(digits | UINT64_C(1) << 8 * (8 - kept)) / 8;
     digits = (digits | NUMBER_EVERY_BYTE * '0') >> 8 * zeros;
-    memcpy(out + before, &digits, sizeof digits);
-    return before + sizeof digits - zeros;
+    memcpy(out, &digits, sizeof digits);
+    return sizeof digits - zeros;
+}
+
+/* Returns how many digits; up to seven bytes behind them are written, too. */
+static inline size_t write_digits(char *out, uint64_t value)
+{
+    const uint64_t eight = 100000000;
+    if (value < eight) return write_first_digits(out, split_digits((uint32_t)value), 1);
+    uint64_t upper = value / eight, top = upper / eight;
+    size_t count = top < 10 ? top > 0 : write_first_digits(out, split_digits((uint32_t)top), 1);
+    if (top < 10) out[0] = (char)('0' + top);               /* the digits of a double are 16 or 17, by chance: so without a branch */
+    count += write_first_digits(out + count, split_digits((uint32_t)(upper - top * eight)), 1 + 7 * (top > 0));
+    return count + write_first_digits(out + count, split_digits((uint32_t)(value - upper * eight)), 8);
 }
 
 size_t number_format_i64(int64_t value, char out[NUMBER_TEXT_BYTES])
@@ -53,12 +63,12 @@ struct decimal {                                            /* digits * 10^expon
     int exponent;
 };
 
-/* factor * power / 2^shift; its last bit is set if anything was cut off, which is all that comparing with even numbers needs. */
+/* factor * power / 2^shift, shift < 64; its last bit is set if anything was cut off, which is all that comparing with even numbers needs. */
 static uint64_t scale_down(uint64_t factor, uint64_t power, int shift)
 {
     uint128 product = (uint128)factor * power;
-    uint64_t whole = (uint64_t)(product >> shift);
-    return whole | ((uint128)whole << shift != product);
+    uint64_t low = (uint64_t)product, high = (uint64_t)(product >> 64);
+    return high << 1 << (63 - shift) | low >> shift | (low << 1 << (63 - shift) != 0);
 }
 
 /* value = c * 2^q, positive; false if it is beyond what exact integers reach. Names as in the paper: everything is 4 * value /
@@ -78,14 +88,11 @@ static bool find_exactly(struct decimal *d, double value)
     uint64_t vbl = scale_down(((c << 2) - (is_regular ? 2 : 1)) << up, power, down);
     uint64_t s = vb >> 2, sp10 = s / 10 * 10, tp10 = sp10 + 10, t = s + 1;
     bool is_sp10_in = vbl + open <= sp10 << 2, is_tp10_in = (tp10 << 2) + open <= vbr;
-    if (is_sp10_in != is_tp10_in) {
-        *d = (struct decimal){ is_sp10_in ? sp10 : tp10, k };
-        return true;
-    }
-    bool is_s_in = vbl + open <= s << 2, is_t_in = (t << 2) + open <= vbr, is_s = is_s_in;
-    uint64_t middle = (s + t) << 1;
-    if (is_s_in == is_t_in) is_s = vb < middle || (vb == middle && (s & 1) == 0);
-    *d = (struct decimal){ is_s ? s : t, k };
+    bool is_s_in = vbl + open <= s << 2, is_t_in = (t << 2) + open <= vbr;
+    bool is_s_nearer = vb + (s & 1) <= (s + t) << 1;        /* of two that are as near the even one */
+    uint64_t shorter = sp10 + 10 * (uint64_t)is_tp10_in, neighbour = t - (is_s_in == is_t_in ? is_s_nearer : is_s_in);
+    uint64_t is_shorter = 0 - (uint64_t)(is_sp10_in != is_tp10_in);            /* all bits: a branch would be guessed wrong every other time */
+    *d = (struct decimal){ (shorter & is_shorter) | (neighbour & ~is_shorter), k };
     return true;
 }
 
@@ -112,7 +119,7 @@ static void digits_increment(char *text)
     }
 }
 
-static struct decimal search(double value)
+__attribute__((noinline)) static struct decimal search(double value)
 {
     char text[40];
     for (int precision = 0; precision <= 16; precision++) {
@@ -141,7 +148,7 @@ static size_t insert_point(char *out, size_t count, int point)
     return (size_t)point + 2;
 }
 
-static size_t insert_exponent(char *out, size_t count, int exponent)
+__attribute__((noinline)) static size_t insert_exponent(char *out, size_t count, int exponent)
 {
     if (count > 1) {
         memmove(out + 2, out + 1, count - 1);
@@ -156,6 +163,7 @@ static size_t write_decimal(char *out, struct decimal d, bool is_plain)
 {
     size_t count = write_digits(out, d.digits);
     int point = (int)count + d.exponent;
+    count -= (count > 1) & (out[count - 1] == '0');         /* one zero is frequent, more are not */
     while (count > 1 && out[count - 1] == '0') count--;
     return is_plain ? insert_point(out, count, point) : insert_exponent(out, count, point - 1);
 }
@@ -165,14 +173,14 @@ static size_t write_decimal(char *out, struct decimal d, bool is_plain)
 static size_t write_short(char *out, double value)
 {
     if (!(value >= 0.001 && value < 1e12)) return 0;
-    uint64_t thousandths = (uint64_t)(value * 1000 + 0.5), rest = thousandths % 1000;
+    int64_t thousandths = (int64_t)(value * 1000 + 0.5), upper = thousandths / 100000000;
     if ((double)thousandths / 1000 != value) return 0;
-    size_t point = write_digits(out, thousandths / 1000);
-    out[point] = '.';
-    out[point + 1] = (char)('0' + rest / 100);
-    out[point + 2] = (char)('0' + rest / 10 % 10);
-    out[point + 3] = (char)('0' + rest % 10);
-    return point + (rest % 10 != 0 ? 4 : rest % 100 != 0 ? 3 : 2);
+    size_t before = upper == 0 ? 0 : write_digits(out, (uint64_t)upper);
+    uint64_t digits = split_digits((uint32_t)(thousandths - upper * 100000000));
+    size_t point = before + write_first_digits(out + before, digits, upper == 0 ? 4 : 8) - 3;
+    uint32_t fraction = (uint32_t)((digits | NUMBER_EVERY_BYTE * '0') >> 40 << 8) | '.';
+    memcpy(out + point, &fraction, sizeof fraction);
+    return point + 4 - (size_t)__builtin_clzll(digits | UINT64_C(1) << 40) / 8;           /* of the zeros at its end one may stay */
 }
 
 size_t number_format_f64(double value, char out[NUMBER_TEXT_BYTES])
