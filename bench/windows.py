@@ -108,7 +108,7 @@ def run(quick):
     rows = [row("filter.ns_per_event", plain, "ns", many - few)]
     for name, (program, gate) in WORKLOADS.items():
         ours = per_event(program, short, long, many - few, rounds)
-        rows.append(row(f"{name}.ns_per_event", ours, "ns", many - few, gate and round(gate * plain / FILTER_NS)))
+        rows.append(row(f"{name}.ns_per_event", ours, "ns", many - few, gate and round(gate * max(1, plain / FILTER_NS))))
         theirs = flink(name, short, long, many - few)
         if theirs is not None:
             rows.append(row(f"{name}.flink_ns_per_event", theirs, "ns", many - few))
