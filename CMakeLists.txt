@@ -108,7 +108,8 @@ perun_library(worker_engine worker/engine common_vpl common_json)
 perun_library(coordinator_root coordinator coordinator_api coordinator_sessions raft_log worker_engine)
 if(NOT PERUN_SANITIZE)
   foreach(hot_path common_json worker_engine)   # aligned: its speed must not depend on what happens to be linked before it
-    target_compile_options(${hot_path} PRIVATE $<$<CONFIG:Release>:-O3 -falign-functions=64 -falign-loops=32>)
+    # Two words that were just written are not read as one vector: a processor waits long for that.
+    target_compile_options(${hot_path} PRIVATE $<$<CONFIG:Release>:-O3 -fno-tree-slp-vectorize -falign-functions=64 -falign-loops=32>)
   endforeach()
 endif()
 perun_library(worker_connector worker/connector common_net Threads::Threads)

@@ -3,20 +3,11 @@
 #include "common/base/mem.h"
 
 #define ARENA_BLOCK_BYTES_DEFAULT 8192u
-#define ARENA_ALIGNMENT 16u
-
-struct arena_block {
-    struct arena_block *next;
-    size_t capacity;
-    size_t used;
-    size_t padding;           /* keeps data at 16-byte alignment */
-    unsigned char data[];
-};
 
 static struct arena_block *add_block(struct arena *arena, size_t size_bytes)
 {
     size_t capacity = arena->block_bytes == 0 ? ARENA_BLOCK_BYTES_DEFAULT : arena->block_bytes;
-    if (capacity < size_bytes) capacity = size_bytes;
+    capacity = arena_aligned(capacity < size_bytes ? size_bytes : capacity);
     struct arena_block *block = mem_alloc(sizeof *block + capacity);
     *block = (struct arena_block){ .capacity = capacity };
     if (arena->current == NULL) {
@@ -29,23 +20,15 @@ static struct arena_block *add_block(struct arena *arena, size_t size_bytes)
     return block;
 }
 
-void *arena_alloc(struct arena *arena, size_t size_bytes)
+void *arena_alloc_behind(struct arena *arena, size_t size_bytes)
 {
     INVARIANT(size_bytes <= SIZE_MAX / 2);
-    size_t size = (size_bytes + ARENA_ALIGNMENT - 1) & ~(size_t)(ARENA_ALIGNMENT - 1);
-    struct arena_block *block = arena->current;
-    if (block == NULL || block->capacity - block->used < size) {
-        struct arena_block *next = block == NULL ? NULL : block->next;
-        if (next != NULL && next->capacity >= size) {
-            next->used = 0;
-            arena->current = block = next;
-        } else {
-            block = add_block(arena, size);
-        }
-    }
-    void *memory = block->data + block->used;
-    block->used += size;
-    return memory;
+    size_t size = arena_aligned(size_bytes);
+    struct arena_block *block = arena->current == NULL ? NULL : arena->current->next;
+    if (block != NULL && block->capacity >= size) arena->current = block;
+    else block = add_block(arena, size);
+    block->used = size;
+    return block->data;
 }
 
 void *arena_zalloc(struct arena *arena, size_t size_bytes)
@@ -79,11 +62,6 @@ static void free_blocks(struct arena_block *block)
         free(block);
         block = next;
     }
-}
-
-struct arena_mark arena_mark(const struct arena *arena)
-{
-    return (struct arena_mark){ .block = arena->current, .used = arena->current == NULL ? 0 : arena->current->used };
 }
 
 void arena_rewind(struct arena *arena, struct arena_mark mark)

@@ -174,14 +174,6 @@ void text_append_cstr(struct text_builder *builder, const char *piece)
     text_append(builder, text_of(piece));
 }
 
-void text_append_char(struct text_builder *builder, char piece)
-{
-    char *at = text_builder_reserve(builder, 1);
-    at[0] = piece;
-    at[1] = '\0';
-    builder->length++;
-}
-
 #define FORMATTED_BYTES_EXPECTED 80      /* longer ones are written a second time */
 
 void text_append_format_list(struct text_builder *builder, const char *format, va_list args)
@@ -223,12 +215,6 @@ char *text_builder_take(struct text_builder *builder)
     char *taken = builder->data == NULL ? mem_strdup("") : builder->data;
     *builder = (struct text_builder){ 0 };
     return taken;
-}
-
-void text_builder_clear(struct text_builder *builder)
-{
-    builder->length = 0;
-    if (builder->data != NULL) builder->data[0] = '\0';
 }
 
 void text_builder_free(struct text_builder *builder)

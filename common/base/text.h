@@ -30,6 +30,28 @@ static inline bool text_equal(struct text a, struct text b)
 {
     return a.length == b.length && (a.length == 0 || memcmp(a.data, b.data, a.length) == 0);
 }
+/* The same for texts that are mostly short, and of which neither is a literal: without a call, the ends overlap. */
+static inline bool text_equal_short(struct text a, struct text b)
+{
+    uint64_t x, y;
+    uint32_t u, v;
+    if (a.length != b.length) return false;
+    if (a.length < 4 || a.length > 16) return a.length == 0 || memcmp(a.data, b.data, a.length) == 0;
+    if (a.length < 8) {
+        memcpy(&u, a.data, 4);
+        memcpy(&v, b.data, 4);
+        if (u != v) return false;
+        memcpy(&u, a.data + a.length - 4, 4);
+        memcpy(&v, b.data + a.length - 4, 4);
+        return u == v;
+    }
+    memcpy(&x, a.data, 8);
+    memcpy(&y, b.data, 8);
+    if (x != y) return false;
+    memcpy(&x, a.data + a.length - 8, 8);
+    memcpy(&y, b.data + a.length - 8, 8);
+    return x == y;
+}
 static inline bool text_is(struct text a, const char *b)   /* inline: of a literal the length is known */
 {
     return text_equal(a, text_of(b));
@@ -64,7 +86,6 @@ struct text_builder {         /* owned; zeroed is empty (then data is NULL: use 
 
 void text_append(struct text_builder *builder, struct text piece);
 void text_append_cstr(struct text_builder *builder, const char *piece);
-void text_append_char(struct text_builder *builder, char piece);
 void text_append_u64(struct text_builder *builder, uint64_t number);
 void text_append_format(struct text_builder *builder, const char *format, ...) PRINTF_LIKE(2, 3);
 void text_append_format_list(struct text_builder *builder, const char *format, va_list args) PRINTF_LIKE(2, 0);
@@ -79,7 +100,18 @@ static inline char *text_builder_reserve(struct text_builder *builder, size_t mo
     bool is_room = more_bytes < builder->capacity - builder->length;    /* one byte is the NUL's; empty: 0 - 0 */
     return is_room ? builder->data + builder->length : text_builder_grow(builder, more_bytes);
 }
+static inline void text_append_char(struct text_builder *builder, char piece)
+{
+    char *at = text_builder_reserve(builder, 1);
+    builder->length++;
+    at[0] = piece;
+    at[1] = '\0';
+}
 const char *text_builder_cstr(const struct text_builder *builder);   /* never NULL; borrowed until the next append */
 char *text_builder_take(struct text_builder *builder);               /* the caller owns the string; builder is empty again */
-void text_builder_clear(struct text_builder *builder);               /* keeps the memory */
+static inline void text_builder_clear(struct text_builder *builder)  /* keeps the memory */
+{
+    builder->length = 0;
+    if (builder->data != NULL) builder->data[0] = '\0';
+}
 void text_builder_free(struct text_builder *builder);

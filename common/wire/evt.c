@@ -207,8 +207,9 @@ static bool is_batch(struct text line)
 int evt_next(struct evt_reader *reader, struct arena *arena, struct evt_event *out, struct evt_error *why)
 {
     while (reader->rest.length > 0) {
-        struct text line;
-        if (!text_cut(reader->rest, '\n', &line, &reader->rest)) reader->rest = text_slice(NULL, 0);
+        const char *end = memchr(reader->rest.data, '\n', reader->rest.length);
+        struct text line = text_slice(reader->rest.data, end == NULL ? reader->rest.length : (size_t)(end - reader->rest.data));
+        reader->rest = end == NULL ? text_slice(NULL, 0) : text_slice(end + 1, reader->rest.length - line.length - 1);
         reader->line++;
         if (!is_object(line)) line = text_trim(line);
         if (is_object(line)) {                              /* as most lines are */

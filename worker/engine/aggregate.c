@@ -149,18 +149,19 @@ static uint64_t *short_limbs(const struct aggregates *a, const struct part *part
 {
     return numbers_of(a, record, part->bytes) + (part->kind == PART_SUM);
 }
-static void sum_load(const struct aggregates *a, const struct part *part, const struct held *record, struct work *work, struct sum *sum)
+static inline void sum_load(const struct aggregates *a, const struct part *part, const struct held *record, struct work *work, struct sum *sum)
 {
     const struct held *wide = &record[part->value];
     sum->form = wide->kind == VALUE_NULL ? short_form(part) : EXACT_WIDE;
     if (sum->form == EXACT_WIDE) memcpy(sum->limbs, held_get(wide, work).string, WIDE_BYTES);
-    else memcpy(sum->limbs, short_limbs(a, part, record), (part->kind == PART_SUM ? EXACT_SUM_LIMBS : EXACT_SQUARES_LIMBS) * sizeof(uint64_t));
+    else if (sum->form == EXACT_SUM) memcpy(sum->limbs, short_limbs(a, part, record), EXACT_SUM_LIMBS * sizeof(uint64_t));
+    else memcpy(sum->limbs, short_limbs(a, part, record), EXACT_SQUARES_LIMBS * sizeof(uint64_t));
 }
 static void sum_store_wide(const struct part *part, struct pool *pool, struct held *record, struct work *work, const struct sum *sum)
 {
     held_set(pool, &record[part->value], work, value_string(text_slice((const char *)sum->limbs, WIDE_BYTES)));
 }
-static bool add_number(const struct part *part, enum exact_form form, uint64_t *limbs, struct value v)
+static inline bool add_number(const struct part *part, enum exact_form form, uint64_t *limbs, struct value v)
 {
     if (part->kind == PART_SUM) return v.kind == VALUE_INT ? exact_add_int(form, limbs, v.integer) : exact_add(form, limbs, v.number);
     return v.kind == VALUE_INT ? exact_add_square_int(form, limbs, v.integer) : exact_add_square(form, limbs, v.number);
@@ -175,12 +176,10 @@ __attribute__((noinline)) static void add_wide(const struct aggregates *a, const
     INVARIANT(is_added);
     sum_store_wide(part, pool, record, work, &sum);
 }
-static void sum_merge(const struct aggregates *a, const struct part *part, struct pool *pool, struct held *record, struct work *work, const struct held *later)
+__attribute__((noinline)) static void merge_wide(const struct aggregates *a, const struct part *part, struct pool *pool, struct held *record, struct work *work,
+                                                 const struct held *later)
 {
     struct sum sum, more;
-    if (record[part->value].kind == VALUE_NULL && later[part->value].kind == VALUE_NULL
-        && exact_merge(short_form(part), short_limbs(a, part, record), short_limbs(a, part, later)))
-        return;
     sum_load(a, part, record, work, &sum);
     sum_load(a, part, later, work, &more);
     if (sum.form != EXACT_WIDE) exact_widen(sum.form, sum.limbs, sum.limbs);
@@ -200,12 +199,17 @@ static void sum_clear(const struct aggregates *a, const struct part *part, struc
 
 /* ---- one more event ---- */
 /* The least or greatest of the first kind that there is (value_rank); the first on a tie. */
-static bool is_better(const struct part *part, const struct held *best, struct work *work, struct value v)
+static inline bool is_better(const struct part *part, const struct held *best, struct work *work, struct value v)
 {
     uint32_t rank = value_rank(v.kind), best_rank = value_rank(best->kind);
     if (rank != best_rank || rank == 0) return rank > best_rank;
-    if (v.kind == VALUE_FLOAT && best->kind == VALUE_FLOAT) return part->kind == PART_MIN ? v.number < best->number : v.number > best->number;
     return value_compare(v, held_get(best, work)) == (part->kind == PART_MIN ? VALUE_BELOW : VALUE_ABOVE);
+}
+/* The same of two floats, without a branch that the processor cannot guess. */
+static inline void keep_better(const struct part *part, struct held *best, double x)
+{
+    if (part->kind == PART_MIN) best->number = x < best->number ? x : best->number;
+    else best->number = x > best->number ? x : best->number;
 }
 static void add_ema(double *ema, double n, struct value v) /* { is there one, y } */
 {
@@ -239,7 +243,8 @@ static void add_to_part(const struct aggregates *a, const struct part *part, str
         if (record[part->value].kind != VALUE_NULL || !add_number(part, EXACT_SQUARES, numbers, v)) add_wide(a, part, pool, record, work, v);
         return;
     case PART_MIN: case PART_MAX:
-        if (is_better(part, &record[part->value], work, v)) held_set(pool, &record[part->value], work, v);
+        if (v.kind == VALUE_FLOAT && record[part->value].kind == VALUE_FLOAT) keep_better(part, &record[part->value], v.number);
+        else if (is_better(part, &record[part->value], work, v)) held_set(pool, &record[part->value], work, v);
         return;
     case PART_FIRST:
         if (is_first) held_set(pool, &record[part->value], work, v);
@@ -263,6 +268,8 @@ static void merge_part(const struct aggregates *a, const struct part *part, stru
                        const struct held *later, bool is_first)
 {
     uint64_t *numbers = numbers_of(a, record, part->bytes), more = part->kind == PART_SUM || part->kind == PART_COUNT ? *numbers_of(a, later, part->bytes) : 0;
+    struct held *own = &record[part->value];
+    const struct held *other = &later[part->value];
     switch (part->kind) {
     case PART_COUNT: *numbers += more; return;
     case PART_SUM:
@@ -272,18 +279,20 @@ static void merge_part(const struct aggregates *a, const struct part *part, stru
         break;
     case PART_SQUARES: break;
     case PART_MIN: case PART_MAX:
-        if (is_better(part, &record[part->value], work, held_get(&later[part->value], work))) held_copy(pool, &record[part->value], &later[part->value]);
+        if (other->kind == VALUE_FLOAT && own->kind == VALUE_FLOAT) keep_better(part, own, other->number);
+        else if (is_better(part, own, work, held_get(other, work))) held_copy(pool, own, other);
         return;
     case PART_FIRST:
-        if (is_first) held_copy(pool, &record[part->value], &later[part->value]);
+        if (is_first) held_copy(pool, own, other);
         return;
-    case PART_LAST: held_copy(pool, &record[part->value], &later[part->value]); return;
+    case PART_LAST: held_copy(pool, own, other); return;
     case PART_TOP:
-        top_merge(pool, (void *)&record[part->value], (uint32_t)part->number, work, (const void *)&later[part->value]);
+        top_merge(pool, (void *)own, (uint32_t)part->number, work, (const void *)other);
         return;
     case PART_EMA: UNREACHABLE();                           /* see needs_values */
     }
-    sum_merge(a, part, pool, record, work, later);
+    bool are_short = own->kind == VALUE_NULL && other->kind == VALUE_NULL;
+    if (!are_short || !exact_merge(short_form(part), short_limbs(a, part, record), short_limbs(a, part, later))) merge_wide(a, part, pool, record, work, later);
 }
 void aggregates_merge(const struct aggregates *a, struct pool *pool, struct held *record, struct work *work, const struct held *later)
 {
@@ -292,17 +301,16 @@ void aggregates_merge(const struct aggregates *a, struct pool *pool, struct held
     for (uint32_t i = 0; i < a->parts_count; i++) merge_part(a, &a->parts[i], pool, record, work, later, *count == 0);
     *count += more;
 }
-struct held *aggregates_new(const struct aggregates *a, struct work *work)
+struct held *aggregates_merged(const struct aggregates *a, struct pool *pool, const struct held *first, struct work *work, const struct held *later)
 {
     size_t bytes = a->record.values * sizeof(struct held) + a->record.bytes;
     struct held *record = work_alloc_structure(work, bytes);
-    if (record != NULL) memset(record, 0, bytes);
+    if (record == NULL) return NULL;
+    memcpy(record, first, bytes);
+    for (uint32_t i = 0; i < a->record.values; i++)
+        if (record[i].form != HELD_PLAIN) held_share(pool, &record[i]);
+    aggregates_merge(a, pool, record, work, later);
     return record;
-}
-void aggregates_copy(const struct aggregates *a, struct pool *pool, struct held *record, const struct held *from)
-{
-    for (uint32_t i = 0; i < a->record.values; i++) held_copy(pool, &record[i], &from[i]);
-    memcpy(numbers_of(a, record, 0), numbers_of(a, from, 0), a->record.bytes);
 }
 void aggregates_clear(const struct aggregates *a, struct pool *pool, struct held *record)
 {
@@ -348,7 +356,8 @@ static struct value mean_result(const struct sum *sum, uint64_t numbers)
     if ((numbers & IS_OF_DURATIONS) != 0) return value_divide(sum_result(sum, numbers), value_int((int64_t)count));
     return value_float(exact_mean(sum->form, sum->limbs, count));
 }
-static struct value spread_result(const struct aggregates *a, const struct part *squares, const struct held *record, struct work *work, bool is_variance)
+__attribute__((noinline)) static struct value spread_result(const struct aggregates *a, const struct part *squares, const struct held *record,
+                                                            struct work *work, bool is_variance)
 {
     const struct part *part = a->parts;
     struct sum sum, square;
@@ -436,8 +445,8 @@ static struct value count_distinct(struct work *work, const struct value *column
     return result;
 }
 
-static struct value result_of_values(const struct aggregates *a, const struct program_aggregate *aggregate, struct work *work, const struct value *rows,
-                                     uint64_t count)
+__attribute__((noinline)) static struct value result_of_values(const struct aggregates *a, const struct program_aggregate *aggregate, struct work *work,
+                                                               const struct value *rows, uint64_t count)
 {
     uint32_t stride = a->kept_count;
     const struct value *column = rows + kept_at(a, aggregate->argument);
@@ -458,8 +467,8 @@ void aggregates_results(const struct aggregates *a, const struct held *record, s
     uint64_t count = aggregates_count(a, record);
     for (uint32_t i = 0; i < a->window->aggregates_count; i++) {
         const struct program_aggregate *aggregate = &a->window->aggregates[i];
-        if (needs_values(a->window, aggregate)) results[i] = result_of_values(a, aggregate, work, rows.values, rows.count);
-        else if (a->part_of[i] == PROGRAM_NONE) results[i] = value_int((int64_t)count);
-        else results[i] = part_result(a, aggregate->kind, &a->parts[a->part_of[i]], record, work);
+        if (a->part_of[i] != PROGRAM_NONE) results[i] = part_result(a, aggregate->kind, &a->parts[a->part_of[i]], record, work);
+        else if (aggregate->kind == AGGREGATE_COUNT) results[i] = value_int((int64_t)count);
+        else results[i] = result_of_values(a, aggregate, work, rows.values, rows.count);
     }
 }

@@ -11,7 +11,6 @@ struct aggregates;
 struct aggregates *aggregates_create(const struct program_window *window);
 void aggregates_free(struct aggregates *aggregates);
 struct store_record aggregates_record(const struct aggregates *aggregates);    /* zeroed: no events */
-struct held *aggregates_new(const struct aggregates *aggregates, struct work *work);          /* NULL: no memory left for this input */
 /* Some aggregates need values of the events: of so many arguments, of which the i-th is this one. */
 uint32_t aggregates_kept_count(const struct aggregates *aggregates);
 uint32_t aggregates_kept(const struct aggregates *aggregates, uint32_t i);
@@ -24,7 +23,8 @@ uint64_t aggregates_count(const struct aggregates *aggregates, const struct held
 void aggregates_add(const struct aggregates *aggregates, struct pool *pool, struct held *record, struct work *work, const struct value *values);
 /* `later` came after what is in `record`; it stays as it is. */
 void aggregates_merge(const struct aggregates *aggregates, struct pool *pool, struct held *record, struct work *work, const struct held *later);
-void aggregates_copy(const struct aggregates *aggregates, struct pool *pool, struct held *record, const struct held *from);
+/* The same into a new record in the work's memory, which the caller clears. NULL: there is none left for this input. */
+struct held *aggregates_merged(const struct aggregates *aggregates, struct pool *pool, const struct held *first, struct work *work, const struct held *later);
 void aggregates_clear(const struct aggregates *aggregates, struct pool *pool, struct held *record);
 struct aggregate_rows {       /* the kept arguments of events, row after row; zeroed if there are none */
     const struct value *values;

@@ -142,35 +142,28 @@ static bool add_items(const struct build *build, struct vm *vm, struct event *ma
     return true;
 }
 
+/* Of `emit(*)`. */
+__attribute__((noinline)) static bool run_all(const struct build *build, struct vm *vm, struct event *built)
+{
+    const struct event *event = vm->event;
+    uint64_t steps_left = work_suspend(&vm->work);
+    built->fields = event_fields(&vm->work, event, &built->fields_count);
+    built->has_parts = event->kind == EVENT_BUILT && event->has_parts;
+    bool is_out_of_memory = work_is_spent(&vm->work);
+    work_resume(&vm->work, steps_left);
+    return !is_out_of_memory && (build->op->items_count == 0 || add_items(build, vm, built));
+}
+
 bool build_run(const struct build *build, struct vm *vm, const struct event *event, struct event *built)
 {
     const struct program_operator *op = build->op;
-    struct text type = op->type.length > 0 ? op->type : event->type;
-    struct event made;                                      /* not zeroed: what belongs to inputs is not looked at */
-    made.kind = EVENT_BUILT;
-    made.type = type;
-    made.time_ms = event->time_ms;
-    made.found = NULL;
-    made.form = NULL;
-    made.has_parts = false;
-    made.captures = NULL;
+    event_begin(built, op->type.length > 0 ? op->type : event->type, event->time_ms);
     vm->event = event;
-    if (op->is_all) {
-        uint64_t steps_left = work_suspend(&vm->work);
-        made.fields = event_fields(&vm->work, event, &made.fields_count);
-        made.has_parts = event->kind == EVENT_BUILT && event->has_parts;
-        bool is_out_of_memory = work_is_spent(&vm->work);
-        work_resume(&vm->work, steps_left);
-        if (is_out_of_memory || (op->items_count > 0 && !add_items(build, vm, &made))) return false;
-    } else if (!run_items(build, vm, NULL, &made)) {
-        return false;
-    }
-    *built = made;
-    return true;
+    return op->is_all ? run_all(build, vm, built) : run_items(build, vm, NULL, built);
 }
 
 bool build_run_values(const struct build *build, struct vm *vm, const struct value *values, struct event *built)
 {
-    *built = (struct event){ .kind = EVENT_BUILT, .type = build->op->type, .time_ms = vm->event->time_ms };
+    event_begin(built, build->op->type, vm->event->time_ms);
     return run_items(build, vm, values, built);
 }

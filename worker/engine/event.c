@@ -7,9 +7,7 @@
 /* ---- reading fields ---- */
 static struct value read_number(struct value v)
 {
-    if (v.kind != VALUE_UNSET) return v;
-    struct number number = number_parse(value_text(v));
-    return number.kind == NUMBER_INT ? value_int(number.i) : value_float(number.f);
+    return v.kind == VALUE_UNSET ? value_of_number(value_text(v)) : v;
 }
 
 static struct value built_field(const struct event *event, struct text name)
@@ -96,7 +94,6 @@ struct value event_as_part(struct work *work, const struct event *event)
 static struct value read_path(struct work *work, const struct event *event, const struct program_path *path, uint32_t nested)
 {
     const struct scan_value *field = &event->values[path->field];
-    if (path->segments_count == 1) return value_of_scan(work, field);
     uint64_t levels = path->segments_count - 1;
     if (field->kind != SCAN_OBJECT || !work_charge(work, levels * (field->text.length / WORK_BYTES_PER_STEP))) return value_null();
     if (nested != PROGRAM_NONE && event->values[nested].kind != SCAN_UNREAD) return value_of_scan(work, &event->values[nested]);
@@ -104,7 +101,7 @@ static struct value read_path(struct work *work, const struct event *event, cons
     return value_of_scan(work, &found);
 }
 
-/* Not read before. Apart, so that who asks again needs no stack. */
+/* Apart, so that a plain number needs no stack. */
 __attribute__((noinline)) static struct value find_path(struct work *work, const struct event *event, const struct program *program, uint32_t index)
 {
     const struct program_path *path = &program->paths[index];
@@ -113,10 +110,13 @@ __attribute__((noinline)) static struct value find_path(struct work *work, const
     return event->has_parts ? part_path(work, event, path) : follow(work, built_field(event, path->segments[0]), path);
 }
 
-struct value event_path(struct work *work, const struct event *event, const struct program *program, uint32_t index)
+struct value event_read_path(struct work *work, const struct event *event, const struct program *program, uint32_t index)
 {
-    bool is_known = event->kind != EVENT_BUILT && event->cache[index].kind != VALUE_UNSET;
-    return is_known ? event->cache[index] : find_path(work, event, program, index);
+    const struct program_path *path = &program->paths[index];
+    if (event->kind == EVENT_BUILT || path->segments_count != 1) return find_path(work, event, program, index);
+    const struct scan_value *field = &event->values[path->field];
+    if (field->kind == SCAN_NUMBER) return event->cache[index] = value_of_number(field->text);
+    return event->cache[index] = value_of_scan(work, field);
 }
 
 bool event_has_field(const struct event *event, const struct program *program, uint32_t index)
@@ -231,11 +231,11 @@ static void append_time(struct work *work, struct text_builder *out, int64_t ms)
         work->second = second;
     }
     unsigned rest = (unsigned)(ms - second * 1000);
-    char *digits = work->second_text + 21;                  /* behind "0000-00-00T00:00:00. and its quote */
+    append_blocks(out, work->second_text, CLOCK_RFC3339_BYTES + 1);
+    char *digits = out->data + out->length - 5;             /* in front of Z and the quote */
     digits[0] = (char)('0' + rest / 100);
     digits[1] = (char)('0' + rest / 10 % 10);
     digits[2] = (char)('0' + rest % 10);
-    append_blocks(out, work->second_text, CLOCK_RFC3339_BYTES + 1);
 }
 
 static bool has_own_time(const struct event *event)         /* that is written by append_time */

@@ -50,14 +50,34 @@ struct event {                /* borrows everything until the batch ends */
     const struct event_form *form;            /* NULL: written the general way */
 };
 
+/* A built event without fields. Member by member: what belongs to inputs is not looked at, and zeroing all takes longer than most operators. */
+static inline void event_begin(struct event *event, struct text type, int64_t time_ms)
+{
+    event->kind = EVENT_BUILT;
+    event->type = type;
+    event->time_ms = time_ms;
+    event->found = NULL;
+    event->fields = NULL;
+    event->fields_count = 0;
+    event->has_parts = false;
+    event->captures = NULL;
+    event->form = NULL;
+}
+
 /* How the events that one select or emit builds are written. Text before `length` is copied in blocks of 16 bytes. */
 #define EVENT_TEXT_BLOCK 16u
 struct event_form {           /* every name in `fields` stands in its own frame: ,"name": */
     struct text head;         /* {"event_type":"...","timestamp":   empty: the type is another one each time */
 };
 
+/* event_path of what was not read before. */
+struct value event_read_path(struct work *work, const struct event *event, const struct program *program, uint32_t path);
 /* The value at program.paths[path]; null if anything on the way is missing. */
-struct value event_path(struct work *work, const struct event *event, const struct program *program, uint32_t path);
+static inline struct value event_path(struct work *work, const struct event *event, const struct program *program, uint32_t path)
+{
+    bool is_known = event->kind != EVENT_BUILT && event->cache[path].kind != VALUE_UNSET;
+    return is_known ? event->cache[path] : event_read_path(work, event, program, path);
+}
 /* The same for a built event: a number that would be written as it stands is not read, but VALUE_UNSET. held_missing(): there is no such field. */
 struct value event_item(struct work *work, const struct event *event, const struct program *program, uint32_t path);
 /* Of a path that is one field: whether the event has it, perhaps null. */

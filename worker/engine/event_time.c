@@ -43,7 +43,7 @@ static bool read_time(struct pipeline *p, const struct program_from *from, int64
     else p->cache[from->time.path].kind = VALUE_UNSET;
     p->original.time_ms = (int64_t)p->counters.last_event_ms;
     struct value field = stage_read(p, &p->original, &from->time.code, from->time.path);
-    struct value time = field.kind == VALUE_INT ? value_timestamp(field.integer) : builtin_call(&p->vm, BUILTIN_TIMESTAMP, &field, 1);
+    struct value time = field.kind == VALUE_INT ? value_timestamp(field.integer) : builtin_call(&p->vm, BUILTIN_TIMESTAMP, (struct value[]){ field }, 1);
     *time_ms = time.integer;
     return time.kind == VALUE_TIMESTAMP;
 }
@@ -56,7 +56,7 @@ static void reach(struct pipeline *p, int64_t time_ms)
     work_begin(&p->vm.work);
     p->vm.work.output_bytes_left = output_bytes_left;
 }
-static void wait_for(struct pipeline *p, const struct arrival *arrival, int64_t time_ms)
+__attribute__((noinline)) static void wait_for(struct pipeline *p, const struct arrival *arrival, int64_t time_ms)
 {
     struct stage *room = &p->event_time->room;
     struct key number = { .data = (const char *)&(uint64_t){ room->store.turn }, .length = sizeof(uint64_t) };

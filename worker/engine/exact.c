@@ -168,7 +168,11 @@ static double mean_of_short(const uint64_t *limbs, uint64_t count)
     magnitude = magnitude << shift >> 1;
     count <<= count_shift;
     uint64_t quotient = (uint64_t)(magnitude / count);
-    double mean = ldexp((double)(quotient | ((uint128)quotient * count != magnitude)), EXACT_SUM_LOWEST - shift + 1 + count_shift);
+    uint64_t scale_bits = (uint64_t)(1023 + EXACT_SUM_LOWEST - shift + 2 + count_shift) << 52;
+    double scale;                                           /* a power of two, far from the ends of doubles */
+    memcpy(&scale, &scale_bits, sizeof scale);
+    quotient |= (uint128)quotient * count != magnitude;
+    double mean = (double)(int64_t)(quotient >> 1 | (quotient & 1)) * scale;              /* a signed number is converted without a branch */
     return is_negative ? -mean : mean;
 }
 

@@ -147,11 +147,10 @@ static void release(struct pool *pool, const struct held *held)
     for (uint32_t i = 0; i < held_list_count(held); i++) release(pool, &items_of(held)[i]);
     pool_free(pool, held->block, block_bytes(held->block));
 }
-void held_clear(struct pool *pool, struct held *held)
+void held_release(struct pool *pool, const struct held *held)
 {
-    if (held->form != HELD_PLAIN) pool->held_bytes -= weight_of(held);
+    pool->held_bytes -= weight_of(held);
     release(pool, held);
-    *held = (struct held){ 0 };
 }
 static struct held_block *new_block(struct pool *pool, size_t length)
 {
@@ -185,7 +184,7 @@ static void set_text(struct pool *pool, struct held *held, uint8_t kind, bool is
     held->length = (uint32_t)text.length;
     pool->held_bytes += text_weight(held->length);
 }
-void held_set(struct pool *pool, struct held *held, struct work *work, struct value v)
+void held_set_any(struct pool *pool, struct held *held, struct work *work, struct value v)
 {
     if (is_text(v.kind, v.is_source)) {
         set_text(pool, held, v.kind, v.is_source, text_of_value(v));
@@ -199,16 +198,13 @@ void held_set(struct pool *pool, struct held *held, struct work *work, struct va
         held->has_time = v.has_time;
         return;
     }
-    if (held->form != HELD_PLAIN) held_clear(pool, held);
+    held_clear(pool, held);
     *held = (struct held){ .kind = v.kind, .integer = v.kind == VALUE_NULL ? 0 : bits_of(v) };
 }
-void held_copy(struct pool *pool, struct held *held, const struct held *from)
+void held_share(struct pool *pool, const struct held *copy)
 {
-    struct held copy = *from;
-    if (copy.form != HELD_PLAIN) copy.block->owners++;
-    pool->held_bytes += weight_of(&copy);
-    held_clear(pool, held);
-    *held = copy;
+    copy->block->owners++;
+    pool->held_bytes += weight_of(copy);
 }
 static struct text held_text(const struct held *held)
 {
@@ -301,11 +297,10 @@ static struct value value_of_list(const struct held *list, struct work *work)
 }
 
 /* ---- reading --------------------------------------------------------------------------------------------------------------- */
-struct value held_get(const struct held *held, struct work *work)
+struct value held_get_any(const struct held *held, struct work *work)
 {
     if (held->form == HELD_LIST) return value_of_list(held, work);
     if (is_text(held->kind, held->is_source)) return value_of_text(work, held->kind, held->is_source, held_text(held));
-    if (held->kind != VALUE_ARRAY && held->kind != VALUE_MAP) return (struct value){ .kind = held->kind, .integer = held->integer };
     struct text text = held_text(held);
     struct bytes in = bytes_of(text.data, text.length);
     struct value v;
@@ -422,8 +417,7 @@ bool value_skip(struct bytes *in) { return skip_value(in, 0); }
 bool held_is_value(const struct held *held)
 {
     if (held->form == HELD_LIST) return false;
-    if (held->kind != VALUE_ARRAY && held->kind != VALUE_MAP && !is_text(held->kind, held->is_source))
-        return is_good_scalar((struct value){ .kind = held->kind, .integer = held->integer });
+    if (held_is_scalar(held->kind)) return is_good_scalar((struct value){ .kind = held->kind, .integer = held->integer });
     struct text text = held_text(held);
     if (is_text(held->kind, held->is_source)) return is_good_text(held->kind, held->is_source, text);
     struct bytes in = bytes_of(text.data, text.length);

@@ -32,20 +32,46 @@ struct held {                 /* zeroed is null */
 /* A field that an event did not have is not the same as null: a bare name looks for the next part that has it. */
 static inline struct value held_missing(void) { return (struct value){ .kind = VALUE_UNSET }; }
 static inline bool held_is_missing(const struct held *held) { return held->kind == VALUE_UNSET && held->length == 0; }
-void held_set(struct pool *pool, struct held *held, struct work *work, struct value v);
+/* Most are numbers: those need no call. */
+static inline bool held_is_scalar(uint8_t kind)
+{
+    return (1u << kind & (1u << VALUE_NULL | 1u << VALUE_BOOL | 1u << VALUE_INT | 1u << VALUE_FLOAT | 1u << VALUE_TIMESTAMP | 1u << VALUE_DURATION)) != 0;
+}
+void held_set_any(struct pool *pool, struct held *held, struct work *work, struct value v);
+static inline void held_set(struct pool *pool, struct held *held, struct work *work, struct value v)
+{
+    if (value_is_number(v) && held->form == HELD_PLAIN) *held = (struct held){ .kind = v.kind, .integer = v.integer };
+    else held_set_any(pool, held, work, v);
+}
+struct value held_get_any(const struct held *held, struct work *work);
 /* What it holds; text is borrowed until `held` changes. */
-struct value held_get(const struct held *held, struct work *work);
+static inline struct value held_get(const struct held *held, struct work *work)
+{
+    return held_is_scalar(held->kind) ? (struct value){ .kind = held->kind, .integer = held->integer } : held_get_any(held, work);
+}
 static inline struct value held_get_field(const struct held *held, struct work *work)         /* a missing one is null */
 {
     return held_is_missing(held) ? value_null() : held_get(held, work);
 }
-void held_copy(struct pool *pool, struct held *held, const struct held *from);
 /* An array that grows at its end and loses at its front; null is an empty one. */
 void held_push(struct pool *pool, struct held *array, struct work *work, struct value v);
 void held_shift(struct pool *pool, struct held *array, struct work *work, uint32_t count);
 /* All of them, also more than a value can have. NULL: there are none, or no memory is left for this input. */
 const struct value *held_items(const struct held *array, struct work *work, uint32_t *count);
-void held_clear(struct pool *pool, struct held *held);                          /* null again */
+void held_release(struct pool *pool, const struct held *held);                  /* of one that is not plain, and is not used again */
+static inline void held_clear(struct pool *pool, struct held *held)             /* null again */
+{
+    if (held->form != HELD_PLAIN) held_release(pool, held);
+    *held = (struct held){ 0 };
+}
+void held_share(struct pool *pool, const struct held *copy);                    /* the bytes of one that is not plain were copied here */
+static inline void held_copy(struct pool *pool, struct held *held, const struct held *from)
+{
+    struct held copy = *from;
+    if (copy.form != HELD_PLAIN) held_share(pool, from);
+    if (held->form != HELD_PLAIN) held_release(pool, held);
+    *held = copy;
+}
 
 /* ---- lists: arrays that change anywhere, item by item (not by held_push and held_shift); null is an empty one ---- */
 uint32_t held_list_count(const struct held *list);

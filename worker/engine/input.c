@@ -8,29 +8,6 @@ const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = { "malforme
                                                                       "too_large", "no_time", "time_ahead" };
 
 /* ---- sources ---- */
-/* Of short texts that are mostly equal: without a call, the ends overlap. */
-static inline bool same_bytes(struct text a, struct text b)
-{
-    uint64_t x, y;
-    uint32_t u, v;
-    if (a.length != b.length) return false;
-    if (a.length < 4 || a.length > 16) return a.length == 0 || memcmp(a.data, b.data, a.length) == 0;
-    if (a.length < 8) {
-        memcpy(&u, a.data, 4);
-        memcpy(&v, b.data, 4);
-        if (u != v) return false;
-        memcpy(&u, a.data + a.length - 4, 4);
-        memcpy(&v, b.data + a.length - 4, 4);
-        return u == v;
-    }
-    memcpy(&x, a.data, 8);
-    memcpy(&y, b.data, 8);
-    if (x != y) return false;
-    memcpy(&x, a.data + a.length - 8, 8);
-    memcpy(&y, b.data + a.length - 8, 8);
-    return x == y;
-}
-
 static void begin_input(struct pipeline *p, uint64_t now_ms, struct pipeline_result *result)
 {
     if ((int64_t)now_ms >= p->due_ms) pipeline_advance(p, now_ms);
@@ -54,7 +31,7 @@ static void end_input(struct pipeline *p, struct pipeline_result *result)
 /* Marks the sources that the message came through; false if it came through none. One topic often comes many times in a row. */
 bool input_match(struct pipeline *p, uint32_t route, struct text topic)
 {
-    bool is_same = route == p->matched_route && same_bytes(topic, text_builder_view(&p->matched_topic));
+    bool is_same = route == p->matched_route && text_equal_short(topic, text_builder_view(&p->matched_topic));
     if (!is_same) routes_mark_sources(p, route, topic);
     return p->has_matched;
 }
@@ -106,7 +83,7 @@ __attribute__((noinline)) static struct route *search_route(struct pipeline *p, 
 
 static inline struct route *find_route(struct pipeline *p, struct text type)
 {
-    return p->last_route != NULL && same_bytes(p->last_route->type, type) ? p->last_route : search_route(p, type);
+    return p->last_route != NULL && text_equal_short(p->last_route->type, type) ? p->last_route : search_route(p, type);
 }
 
 static inline bool takes(const struct feed *feed)

@@ -55,7 +55,10 @@ static void pass_joined(struct pipeline *p, struct stage *stage, const struct ce
 {
     const struct program_join *join = stage->op->join;
     struct event_captures captures = { .slots = stage->own, .values = cell->head };
-    struct event joined = { .kind = EVENT_BUILT, .type = stage->op->type, .time_ms = p->vm.now_ms, .has_parts = true, .captures = &captures };
+    struct event joined;
+    event_begin(&joined, stage->op->type, p->vm.now_ms);
+    joined.has_parts = true;
+    joined.captures = &captures;
     if (join->is_whole) {
         struct value_member *parts = work_alloc_structure(&p->vm.work, join->sides_count * sizeof *parts);
         if (parts == NULL) return;

@@ -2,7 +2,6 @@
 
 #include <stdlib.h>
 
-#include "common/json/number.h"
 #include "worker/engine/held.h"
 
 #define INT_LIMIT 9223372036854775808.0                     /* 2^63 */
@@ -10,10 +9,7 @@
 /* A float that is a whole number is written like the int it equals. */
 static struct value canonical(struct value v)
 {
-    if (v.kind == VALUE_UNSET) {                            /* a number of a built event that nobody has read */
-        struct number number = number_parse(value_text(v));
-        v = number.kind == NUMBER_INT ? value_int(number.i) : value_float(number.f);
-    }
+    if (v.kind == VALUE_UNSET) v = value_of_number(value_text(v));             /* of a built event: nobody has read it */
     bool is_int = v.kind == VALUE_FLOAT && v.number >= -INT_LIMIT && v.number < INT_LIMIT && v.number == (double)(int64_t)v.number;
     return is_int ? value_int((int64_t)v.number) : v;
 }
@@ -81,7 +77,7 @@ void key_append(struct work *work, struct bytes_buffer *memory, struct value v)
     UNREACHABLE();
 }
 
-struct key key_of(struct work *work, struct bytes_buffer *memory, struct value v)
+__attribute__((noinline)) static struct key key_of_any(struct work *work, struct bytes_buffer *memory, struct value v)
 {
     memory->length = 0;
     if (v.kind == VALUE_STRING) append_tagged(memory, VALUE_STRING, v.string, v.count);   /* alone it needs no length */
@@ -93,16 +89,32 @@ struct key key_of(struct work *work, struct bytes_buffer *memory, struct value v
     return (struct key){ .data = (const char *)memory->data, .length = (uint32_t)length, .more = (uint32_t)(memory->length - length) };
 }
 
+struct key key_of(struct work *work, struct bytes_buffer *memory, struct value v)
+{
+    if (v.kind != VALUE_INT || memory->capacity <= sizeof v.integer) return key_of_any(work, memory, v);
+    memory->data[0] = VALUE_INT;
+    memcpy(memory->data + 1, &v.integer, sizeof v.integer);
+    memory->length = 1 + sizeof v.integer;
+    return (struct key){ .data = (const char *)memory->data, .length = 1 + sizeof v.integer };
+}
+
+__attribute__((noinline)) static struct value value_as_written(struct work *work, struct key key)
+{
+    struct bytes written = bytes_of(key.data + key.length, key.more);
+    struct value v;
+    return value_read(work, &written, &v) ? v : value_null();
+}
+
 struct value key_value(struct work *work, struct key key)
 {
     struct value v = { .kind = key.length == 0 ? VALUE_NULL : (uint8_t)key.data[0] };
-    struct bytes written = bytes_of(key.data + key.length, key.more);
-    if (key.more > 0) return value_read(work, &written, &v) ? v : value_null();
+    int64_t bits = 0;
+    if (key.more > 0) return value_as_written(work, key);
     if (v.kind == VALUE_STRING) return value_string(text_slice(key.data + 1, key.length - 1));
     if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) return value_null();     /* too long to be kept as it was written */
     if (v.kind == VALUE_BOOL) return value_bool(key.data[1] != 0);
-    if (v.kind != VALUE_NULL) memcpy(&v.integer, key.data + 1, sizeof v.integer);
-    return v;
+    if (v.kind != VALUE_NULL) memcpy(&bits, key.data + 1, sizeof bits);
+    return (struct value){ .kind = v.kind, .integer = bits };
 }
 
 bool key_is_good(struct key key)
@@ -127,9 +139,10 @@ static const uint64_t odd[3] = { UINT64_C(0x9e3779b97f4a7c15), UINT64_C(0xd1b54a
 
 uint64_t key_hash(struct key key, uint64_t seed)
 {
-    const char *at = key.data;
+    if (key.length == 0) return 0;
+    const char *at = key.data + 1;                          /* see key_equal */
     uint64_t hash = seed ^ odd[0], a = 0, b = 0;
-    size_t left = key.length;
+    size_t left = key.length - 1;
     for (; left > 16; at += 16, left -= 16) {
         memcpy(&a, at, 8);
         memcpy(&b, at + 8, 8);
@@ -144,5 +157,5 @@ uint64_t key_hash(struct key key, uint64_t seed)
     } else if (left > 0) {
         a = (uint64_t)(uint8_t)at[0] << 16 | (uint64_t)(uint8_t)at[left / 2] << 8 | (uint8_t)at[left - 1];
     }
-    return fold(odd[2] ^ key.length, fold(a ^ odd[1], b ^ hash));
+    return fold(odd[2] ^ key.length ^ (uint64_t)(uint8_t)key.data[0] << 32, fold(a ^ odd[1], b ^ hash));
 }

@@ -18,7 +18,9 @@ struct value key_value(struct work *work, struct key key);
 bool key_is_good(struct key key);              /* read from bytes that somebody else wrote: can key_value take it? */
 uint64_t key_hash(struct key key, uint64_t seed);
 static inline bool key_is_there(struct key key) { return key.length > 0; }
+/* The first byte by itself: so it was written a moment ago, and a processor waits long for a word that it has written in two parts. */
 static inline bool key_equal(struct key a, struct key b)
 {
-    return a.length == b.length && (a.length == 0 || memcmp(a.data, b.data, a.length) == 0);
+    if (a.length == 0 || b.length == 0) return a.length == b.length;
+    return a.data[0] == b.data[0] && text_equal_short(text_slice(a.data + 1, a.length - 1), text_slice(b.data + 1, b.length - 1));
 }

@@ -66,7 +66,7 @@ static void forget_shared(struct offer *offer)
     for (uint32_t i = 0; offer->shared_known >> i > 0 && i < m->program->captures_count; i++)
         if (m->shared[i].form == HELD_SHARED) held_clear(&offer->stage->store.pool, &m->shared[i]);
 }
-static void capture_own(struct offer *offer, const struct program_capture *capture, struct held *held)
+__attribute__((noinline)) static void capture_own(struct offer *offer, const struct program_capture *capture, struct held *held)
 {
     struct pool *pool = &offer->stage->store.pool;
     struct work *work = &offer->p->vm.work;
@@ -104,12 +104,8 @@ static void capture(struct offer *offer, struct held *row, struct run *run, uint
     const struct match *m = offer->stage->own;
     const struct way *way = &m->ways[step];
     uint64_t steps_left = work_suspend(&offer->p->vm.work);              /* keeping an event must not change what the program computes */
-    for (uint32_t i = 0; i < way->shared_count; i++) {
-        const struct held *from = share(offer, m->shared_as[way->captures[i]]);
-        struct held *to = &row[way->captures[i]];
-        if ((from->form | to->form) == HELD_PLAIN) *to = *from;
-        else held_copy(&offer->stage->store.pool, to, from);
-    }
+    for (uint32_t i = 0; i < way->shared_count; i++)
+        held_copy(&offer->stage->store.pool, &row[way->captures[i]], share(offer, m->shared_as[way->captures[i]]));
     for (uint32_t i = way->shared_count; i < way->captures_count; i++)
         capture_own(offer, &m->program->captures[way->captures[i]], &row[way->captures[i]]);
     work_resume(&offer->p->vm.work, steps_left);
@@ -141,7 +137,7 @@ static bool is_comparison_true(struct work *work, enum predicate_kind kind, stru
     if (kind == PREDICATE_NOT_EQUAL) return !value_equal(work, a, b);
     return (orders_of(kind) >> value_compare_charged(work, a, b) & 1) != 0;
 }
-static bool fits_alone(struct offer *offer, const struct program_condition *condition)
+static inline bool fits_alone(struct offer *offer, const struct program_condition *condition)
 {
     struct pipeline *p = offer->p;
     if (condition->code.count == 0) return true;
@@ -174,28 +170,37 @@ static bool fits(struct offer *offer, const struct program_condition *condition,
 }
 
 /* ---- the short way ---- */
+static double next_above(double finite)                     /* nextafter, without its call */
+{
+    int64_t bits;
+    finite += 0.0;                                          /* -0.0 becomes 0.0 */
+    memcpy(&bits, &finite, sizeof bits);
+    bits += bits >> 63 | 1;
+    memcpy(&finite, &bits, sizeof bits);
+    return finite;
+}
 /* `own` compared with a bound as `kind` says is true for bounds in one range. */
 static void find_range(struct gate *gate, enum predicate_kind kind, double own)
 {
-    switch (kind) {
-    case PREDICATE_LESS: gate->low = nextafter(own, INFINITY); return;
-    case PREDICATE_LESS_EQUAL: gate->low = own; return;
-    case PREDICATE_GREATER: gate->high = nextafter(own, -INFINITY); return;
-    case PREDICATE_GREATER_EQUAL: gate->high = own; return;
-    case PREDICATE_EQUAL: gate->low = gate->high = own; return;
-    default: gate->is_enough = false;
-    }
+    if (kind == PREDICATE_GREATER) gate->high = -next_above(-own);
+    else if (kind == PREDICATE_LESS) gate->low = next_above(own);
+    else if (kind == PREDICATE_GREATER_EQUAL) gate->high = own;
+    else if (kind == PREDICATE_LESS_EQUAL) gate->low = own;
+    else if (kind == PREDICATE_EQUAL) gate->low = gate->high = own;
+    else gate->is_enough = false;
 }
-static void make_gate(struct offer *offer, uint32_t at)
+static inline void make_gate(struct offer *offer, const struct match *m, uint32_t at)
 {
-    const struct match *m = offer->stage->own;
     const struct program_step *next = &m->program->steps[at + 1];
     const struct program_condition *condition = &next->condition;
     struct gate *gate = &m->gates[at];
     offer->gates_known |= UINT64_C(1) << at;
-    *gate = (struct gate){ .low = INFINITY, .high = -INFINITY };
-    if (next->input != offer->input || !fits_alone(offer, condition)) return;
-    *gate = (struct gate){ .low = -INFINITY, .high = INFINITY, .is_enough = condition->comparisons_count <= 1 && condition->rest.count == 0 };
+    if (next->input != offer->input || !fits_alone(offer, condition)) {
+        *gate = (struct gate){ .low = INFINITY, .high = -INFINITY };
+        return;
+    }
+    *gate = MATCH_GATE_OPEN;
+    gate->is_enough = condition->comparisons_count <= 1 && condition->rest.count == 0;
     if (condition->comparisons_count == 0) return;
     struct value own = event_path(&offer->p->vm.work, offer->event, offer->p->program, condition->comparisons[0].path);
     double number = bound_of(&(struct held){ .kind = own.kind, .integer = own.integer });
@@ -252,7 +257,7 @@ static uint32_t next_step(struct offer *offer, const struct held *row, const str
     return step;
 }
 /* A loop that comes first forgets its oldest events as long as it has newer ones. False: the run is over. */
-static bool forget_oldest(struct pipeline *p, struct stage *stage, struct held *row, struct run *run)
+__attribute__((noinline)) static bool forget_oldest(struct pipeline *p, struct stage *stage, struct held *row, struct run *run)
 {
     const struct match *m = stage->own;
     struct pool *pool = &stage->store.pool;
@@ -295,7 +300,7 @@ static bool has_taken_already(const struct offer *offer, const struct run *run)
 {
     return run->input != offer->input && more_of(run)->turn == offer->p->vm.work.input;
 }
-static void offer_to_run(struct offer *offer, struct held *row, struct run *run)
+__attribute__((noinline)) static void offer_to_run(struct offer *offer, struct held *row, struct run *run)
 {
     if (has_taken_already(offer, run)) return;
     run->is_over = !is_alive(offer->p, offer->stage, row, run) || is_negated(offer, row, run);
@@ -356,16 +361,10 @@ static void pass_match(struct pipeline *p, struct stage *stage, struct key key, 
 {
     const struct match *m = stage->own;
     struct event_captures captures = { .slots = m->slots, .values = row };
-    struct event event;                                     /* not zeroed: what belongs to inputs is not looked at */
-    event.kind = EVENT_BUILT;
-    event.type = stage->op->type;
-    event.time_ms = p->vm.now_ms;
-    event.found = NULL;
-    event.fields = NULL;
-    event.fields_count = 0;
+    struct event event;
+    event_begin(&event, stage->op->type, p->vm.now_ms);
     event.has_parts = true;
-    event.captures = m->program->is_whole ? NULL : &captures;
-    event.form = NULL;
+    if (!m->program->is_whole) event.captures = &captures;
     if (!m->program->is_whole || add_parts(p, m, row, &event)) stage_pass(p, stage, key, &event);
 }
 static bool is_run_over(const void *run) { return ((const struct run *)run)->is_over; }
@@ -427,31 +426,56 @@ static struct key key_at(struct offer *offer, const struct program_code *code, u
     struct pipeline *p = offer->p;
     return key_of(&p->vm.work, &offer->stage->key, stage_read(p, offer->event, code, path));
 }
+/* Of up to 64 runs a bit for each that is too old, or that its gate does not turn away. Which these are no processor can guess: so without a branch. */
+static uint64_t runs_concerned(const struct offer *offer, const char *at, uint32_t count)
+{
+    const struct gate *gates = ((const struct match *)offer->stage->own)->gates;
+    size_t run_bytes = offer->stage->store.form.row.bytes;
+    int64_t now_ms = offer->p->vm.now_ms;
+    uint64_t concerned = 0;
+    for (const char *next = at + count * run_bytes; next > at;) {
+        const struct run *run = (const struct run *)(const void *)(next -= run_bytes);
+        const struct gate *gate = &gates[run->at[0] % MATCH_GATES];
+        concerned = 2 * concerned + ((now_ms > run->ends_ms) | !((run->bound < gate->low) | (run->bound > gate->high)));
+    }
+    return concerned;
+}
+static void offer_to_run_at(struct offer *offer, struct cell *cell, uint32_t index, struct run *run)
+{
+    const struct match *m = offer->stage->own;
+    struct held *captures = cell_row(&offer->stage->store, cell, index);
+    bool is_taken = false;
+    if (offer->p->vm.now_ms <= run->ends_ms && (m->straight >> (run->at[0] % MATCH_GATES) & 1) != 0) {
+        if ((offer->gates_known >> run->at[0] & 1) == 0) make_gate(offer, m, run->at[0]);
+        const struct gate *gate = &m->gates[run->at[0]];
+        if (run->bound < gate->low || run->bound > gate->high || has_taken_already(offer, run)) return;
+        is_taken = gate->is_enough && !isnan(run->bound);
+    }
+    if (is_taken) advance(offer, captures, run, run->at[0] + 1u);
+    else offer_to_run(offer, captures, run);
+    bool is_done = run->is_over | run->is_matched;
+    offer->first = is_done && offer->first > index ? index : offer->first;
+    offer->end = is_done ? index + 1 : offer->end;
+}
 static void offer_to_runs(struct offer *offer, struct cell *cell)
 {
     struct stage *stage = offer->stage;
     const struct match *m = stage->own;
-    int64_t now_ms = offer->p->vm.now_ms;
-    uint32_t count = cell->rows_count, straight = m->straight;
+    uint32_t count = cell->rows_count;
     size_t run_bytes = stage->store.form.row.bytes;
     if (!work_charge(&offer->p->vm.work, count)) return;
     offer->first = count;
-    char *at = cell_row_bytes(&stage->store, cell, 0);
-    for (uint32_t i = 0; i < count; i++, at += run_bytes) {
-        struct run *run = (struct run *)(void *)at;
-        bool is_taken = false;
-        if (now_ms <= run->ends_ms && (straight >> (run->at[0] % 32) & 1) != 0) {
-            if ((offer->gates_known >> run->at[0] & 1) == 0) make_gate(offer, run->at[0]);
-            const struct gate *gate = &m->gates[run->at[0]];
-            if (run->bound < gate->low || run->bound > gate->high || has_taken_already(offer, run)) continue;
-            is_taken = gate->is_enough && !isnan(run->bound);
+    char *runs = cell_row_bytes(&stage->store, cell, 0);
+    store_fetch(runs);
+    store_fetch(cell_row(&stage->store, cell, count < 2 ? 0 : count - 2));     /* the youngest go on most often */
+    store_fetch(cell_row(&stage->store, cell, count));
+    for (uint32_t steps = m->straight & m->plain; steps != 0; steps &= steps - 1) make_gate(offer, m, (uint32_t)__builtin_ctz(steps));
+    for (uint32_t steps = m->straight & ~m->plain; steps != 0; steps &= steps - 1) m->gates[__builtin_ctz(steps)] = MATCH_GATE_OPEN;
+    for (uint32_t first = 0; first < count; first += 64) {
+        for (uint64_t left = runs_concerned(offer, runs + first * run_bytes, count - first < 64 ? count - first : 64); left != 0; left &= left - 1) {
+            uint32_t index = first + (uint32_t)__builtin_ctzll(left);
+            offer_to_run_at(offer, cell, index, (struct run *)(void *)(runs + index * run_bytes));
         }
-        struct held *captures = cell_row(&stage->store, cell, i);
-        if (is_taken) advance(offer, captures, run, run->at[0] + 1u);
-        else offer_to_run(offer, captures, run);
-        if (!run->is_over && !run->is_matched) continue;
-        if (offer->first > i) offer->first = i;
-        offer->end = i + 1;
     }
     if (offer->end > 0) finish_runs(offer->p, stage, cell, offer->first, offer->end);
     if (stage->op->match->is_absence) expect_absence(offer->p, stage, cell);

@@ -27,7 +27,9 @@ static void find_straight(struct match *m, uint32_t at)
     m->ways[at].bound = PROGRAM_NONE;
     if (!is_straight) return;
     m->straight |= UINT32_C(1) << at;
-    if (program->steps[at + 1].condition.comparisons_count > 0) m->ways[at].bound = program->steps[at + 1].condition.comparisons[0].capture;
+    const struct program_condition *next = &program->steps[at + 1].condition;
+    if (next->code.count == 0) m->plain |= UINT32_C(1) << at;
+    if (next->comparisons_count > 0) m->ways[at].bound = next->comparisons[0].capture;
 }
 static void find_ways(struct match *m)
 {
@@ -112,7 +114,8 @@ struct match *match_create(const struct program_match *program)
     struct match *m = mem_zalloc(sizeof *m);
     *m = (struct match){ .program = program, .times = PROGRAM_NONE, .slots = event_slots_create(program->reads, program->reads_count) };
     m->ways = mem_zalloc_array(program->steps_count, sizeof *m->ways);
-    m->gates = mem_zalloc_array(program->steps_count, sizeof *m->gates);
+    m->gates = mem_zalloc_array(MATCH_GATES, sizeof *m->gates);
+    for (uint32_t i = 0; i < MATCH_GATES; i++) m->gates[i] = MATCH_GATE_OPEN;
     m->counts = mem_zalloc_array(program->steps_count, sizeof *m->counts);
     m->events = mem_zalloc_array(program->steps_count, sizeof *m->events);
     m->blank = mem_zalloc_array(program->captures_count + 1, sizeof *m->blank);

@@ -17,13 +17,16 @@ struct gate {                 /* what the current event means for the next step 
     double low, high;         /* it may take the event if the run's bound is between these */
     bool is_enough;           /* ... and takes it */
 };
+#define MATCH_GATES 32u       /* as many as there may be steps */
+#define MATCH_GATE_OPEN ((struct gate){ .low = -INFINITY, .high = INFINITY })
 struct match {                /* made at load */
     const struct program_match *program;
     struct way *ways;
-    struct gate *gates;       /* by step; of the current event */
+    struct gate *gates;       /* by step; of the current event. Open as long as nothing is known */
     struct held *shared;      /* by capture; of the current event */
     uint32_t *shared_as;      /* by capture: the first that is the same of any event */
     uint32_t straight;        /* a bit for each step behind which nothing can happen to a run but the next step */
+    uint32_t plain;           /* ... and the next one has no code to run: its gate is made before anybody asks */
     uint32_t complete;        /* a bit for each step behind which nothing is required */
     uint32_t group_steps[PROGRAM_GROUPS_MAX + 1];           /* where each begins */
     int64_t length_ms;        /* unless it has_more: the time that every run has; or STORE_NEVER */

@@ -6,7 +6,7 @@
 #define SLOTS_MIN 8u
 #define NOT_QUEUED 0u
 #define TIMERS_OLD_MIN 64u               /* entries of cells that are gone, before they are cleared away */
-#define CACHE_LINE_BYTES 64u
+#define FETCHED_AHEAD 3u                 /* timers: memory answers in the time that so many take */
 #define CELLS_KEPT 16384u                /* places for so many stay when there is no cell any more */
 
 /* ---- heaps: a binary one for each order ---------------------------------------------------------------------------------- */
@@ -58,7 +58,7 @@ static size_t cell_size(const struct store *store, uint32_t key_bytes)
 static void clear_values(struct store *store, struct held *values, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++)
-        if (values[i].form != HELD_PLAIN) held_clear(&store->pool, &values[i]);
+        if (values[i].form != HELD_PLAIN) held_release(&store->pool, &values[i]);
 }
 static void clear_rows(struct store *store, const struct cell *cell, uint32_t count)
 {
@@ -99,7 +99,7 @@ void store_free(struct store *store)
 }
 
 /* ---- the table: linear probing, and no traces of what was removed -------------------------------------------------------- */
-static uint32_t slot_of(const struct store *store, struct key key, uint32_t hash)
+static inline uint32_t slot_of(const struct store *store, struct key key, uint32_t hash)
 {
     uint32_t mask = store->slots_count - 1, slot = hash & mask;
     for (; store->slots[slot].cell != NULL; slot = (slot + 1) & mask)
@@ -274,7 +274,9 @@ void cell_shift(struct store *store, struct cell *cell, uint32_t count)
 void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_t end, bool (*is_gone)(const void *bytes))
 {
     const struct cell_rows *rows = cell_rows(store, cell);
-    uint32_t kept = first;
+    uint32_t oldest = 0;                                    /* go without moving any other */
+    while (first == 0 && oldest < end && is_gone(cell_row_bytes(store, cell, oldest))) oldest++;
+    uint32_t kept = first += oldest;
     for (uint32_t i = first; i < end; i++) {
         if (is_gone(cell_row_bytes(store, cell, i))) clear_values(store, cell_row(store, cell, i), store->form.row.values);
         else if (kept++ < i) rows_move(store, rows, rows->first + kept - 1, rows, rows->first + i, 1);
@@ -282,7 +284,7 @@ void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_
     if (kept < end) rows_move(store, rows, rows->first + kept, rows, rows->first + end, cell->rows_count - end);
     cell->rows_count -= end - kept;
     store->pool.held_bytes -= (end - kept) * store->row_bytes;
-    cell_shift(store, cell, 0);
+    cell_shift(store, cell, oldest);
 }
 
 /* ---- time ------------------------------------------------------------------------------------------------------------------- */
@@ -304,7 +306,7 @@ static void row_make_room(struct store_timers *t)
     t->capacity = count < TIMERS_OLD_MIN / 4 ? TIMERS_OLD_MIN / 4 : count + count / 4;
     t->row = mem_realloc_array(t->row, t->capacity, sizeof *t->row);
 }
-static void timers_push(struct store_timers *t, struct store_entry entry)
+static inline void timers_push(struct store_timers *t, struct store_entry entry)
 {
     if (t->first < t->end && is_before(&entry, &t->row[t->end - 1])) {
         heap_push(&t->heap, entry);
@@ -368,21 +370,17 @@ int64_t store_due_ms(struct store *store)
     const struct store_entry *next = next_timer(store);
     return next == NULL ? STORE_NEVER : next->first;
 }
-static void fetch(const void *from, size_t length)
-{
-    const char *line = (const char *)((uintptr_t)from & ~(uintptr_t)(CACHE_LINE_BYTES - 1));
-    for (; line < (const char *)from + length; line += CACHE_LINE_BYTES) __builtin_prefetch(line);
-}
-/* Windows of all devices end together. So what comes behind the next one is fetched from memory meanwhile: first the cell, then its rows. */
-static void fetch_next(const struct store *store)
+/* Windows of all devices end together. So what comes behind the next one is fetched from memory meanwhile: first the cell, then the rows that go
+ * and the last one, with the place of the next. */
+__attribute__((always_inline)) static inline void fetch_next(const struct store *store)
 {
     const struct store_timers *t = &store->timers;
-    if (t->end - t->first < 3) return;
-    const struct cell *second = store->cells[t->row[t->first + 1].at], *third = store->cells[t->row[t->first + 2].at];
-    if (third != NULL) fetch(third, sizeof *third + store->key_at);
-    if (second == NULL || second->rows_count == 0) return;
-    fetch(cell_row(store, second, 0), 2 * store->row_step);
-    fetch(cell_row(store, second, second->rows_count - 1), 2 * store->row_step);
+    if (t->end - t->first <= 2 * FETCHED_AHEAD) return;
+    const struct cell *near = store->cells[t->row[t->first + FETCHED_AHEAD].at], *far = store->cells[t->row[t->first + 2 * FETCHED_AHEAD].at];
+    if (far != NULL) store_fetch(far);
+    if (near == NULL || near->rows_count == 0) return;
+    store_fetch(cell_row(store, near, 0));
+    store_fetch(cell_row(store, near, near->rows_count - 1));
 }
 struct cell *store_take_due(struct store *store, int64_t now_ms)
 {

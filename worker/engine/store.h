@@ -113,6 +113,13 @@ void cell_shift(struct store *store, struct cell *cell, uint32_t count);       /
 /* Of the rows from `first` to `end` some go; the others keep their order. */
 void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_t end, bool (*is_gone)(const void *bytes));
 
+/* Three lines of the cache come from memory meanwhile: a cell, or two usual rows. Inlined by force, as must be who does nothing else: gcc takes
+ * such a function for one without effect, and leaves its calls out. */
+__attribute__((always_inline)) static inline void store_fetch(const void *from)
+{
+    for (uintptr_t i = 0; i < 3; i++) __builtin_prefetch((const void *)((uintptr_t)from + i * 64));
+}
+
 /* ---- time ---- */
 void cell_set_due(struct store *store, struct cell *cell, int64_t due_ms);
 int64_t store_due_ms(struct store *store);                  /* STORE_NEVER: nothing is */

@@ -112,7 +112,7 @@ static bool write_topic(struct pipeline *p, const struct event *event, const str
     return topic_is_valid(*topic);
 }
 
-static void run_to(struct pipeline *p, const struct event *event, const struct program_sink *sink)
+__attribute__((noinline)) static void run_to(struct pipeline *p, const struct event *event, const struct program_sink *sink)
 {
     struct pipeline_output output;
     begin_output(&output, PIPELINE_OUTPUT_PUBLISH, sink->connector);
@@ -128,7 +128,7 @@ static void run_to(struct pipeline *p, const struct event *event, const struct p
     hand_out(p, &output, event);
 }
 
-static void run_terminal(struct pipeline *p, const struct event *event)
+__attribute__((noinline)) static void run_terminal(struct pipeline *p, const struct event *event)
 {
     struct pipeline_output output;
     begin_output(&output, PIPELINE_OUTPUT_TERMINAL, PROGRAM_NONE);
@@ -254,7 +254,7 @@ void stream_emit(void *pipeline, uint32_t emit, const struct value *values)
 }
 
 /* What the events cause one after the other is garbage for the next one, but they themselves are not. */
-static void run_process(struct pipeline *p, uint32_t stream, uint32_t at, const struct event *event)
+__attribute__((noinline)) static void run_process(struct pipeline *p, uint32_t stream, uint32_t at, const struct event *event)
 {
     struct work *work = &p->vm.work;
     struct work_mark floor = work->floor;
@@ -351,7 +351,7 @@ void stream_run(struct pipeline *p, uint32_t index, uint32_t first, const struct
 {
     const struct program_stream *stream = &p->program->streams[index];
     struct stage *stages = p->stages[index];
-    struct event built;
+    struct event built[2];                                  /* in turns: one is made of the other */
     for (uint32_t i = first; i < stream->operators_count; i++) {
         const struct program_operator *op = &stream->operators[i];
         switch (op->kind) {
@@ -363,10 +363,12 @@ void stream_run(struct pipeline *p, uint32_t index, uint32_t first, const struct
             }
             count(&stages[i].events_out, 1);
             break;
-        case OPERATOR_SELECT: case OPERATOR_EMIT:
-            if (!build_run(stages[i].build, &p->vm, event, &built)) return;
-            event = &built;
+        case OPERATOR_SELECT: case OPERATOR_EMIT: {
+            struct event *made = &built[event == &built[0]];
+            if (!build_run(stages[i].build, &p->vm, event, made)) return;
+            event = made;
             break;
+        }
         case OPERATOR_PROCESS: run_process(p, index, i, event); return;
         case OPERATOR_TO: run_to(p, event, &op->sink); break;
         case OPERATOR_PRINT: run_print(p, event, op); break;

@@ -100,7 +100,7 @@ bool value_equal(struct work *work, struct value a, struct value b)
         case VALUE_ARRAY: return arrays_equal(work, a, b);
         case VALUE_MAP: return maps_equal(work, a, b);
         case VALUE_STRING:
-            return a.count == b.count && work_charge(work, a.count / WORK_BYTES_PER_STEP) && text_equal(value_text(a), value_text(b));
+            return a.count == b.count && work_charge(work, a.count / WORK_BYTES_PER_STEP) && text_equal_short(value_text(a), value_text(b));
         case VALUE_INT: case VALUE_FLOAT: case VALUE_TIMESTAMP: case VALUE_DURATION: case VALUE_UNSET: break;
         }
     }

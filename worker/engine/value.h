@@ -2,10 +2,12 @@
  * points to is immutable and lives in the work's arena, the program or the input. Nothing here fails: what has no meaning is null. */
 #pragma once
 
+#include <math.h>
 #include <stdbool.h>
 #include <stdint.h>
 
 #include "common/base/text.h"
+#include "common/json/number_short.h"
 #include "common/json/scan.h"
 #include "common/json/value.h"
 #include "worker/engine/work.h"
@@ -59,8 +61,22 @@ static inline struct value value_null(void) { return (struct value){ .kind = VAL
 static inline struct value value_bool(bool b) { return (struct value){ .kind = VALUE_BOOL, .boolean = b }; }
 static inline struct value value_int(int64_t i) { return (struct value){ .kind = VALUE_INT, .integer = i }; }
 static inline struct value value_duration(int64_t ms) { return (struct value){ .kind = VALUE_DURATION, .integer = ms }; }
-struct value value_float(double f);                         /* not finite: null */
-struct value value_timestamp(int64_t ms);                   /* beyond the years 1 to 9999: null */
+static inline struct value value_float(double f)            /* not finite: null */
+{
+    return isfinite(f) ? (struct value){ .kind = VALUE_FLOAT, .number = f } : value_null();
+}
+static inline struct value value_timestamp(int64_t ms)      /* beyond the years 1 to 9999: null */
+{
+    return ms < CLOCK_MS_MIN || ms > CLOCK_MS_MAX ? value_null() : (struct value){ .kind = VALUE_TIMESTAMP, .integer = ms };
+}
+/* What a number of validated JSON means; beyond the largest float: null. */
+static inline struct value value_of_number(struct text source)
+{
+    struct number_short simple;
+    struct number number = number_read_short(source, &simple) ? number_of_short(&simple) : number_parse(source);
+    if (number.kind == NUMBER_OVERFLOW) return value_null();
+    return (struct value){ .kind = number.kind == NUMBER_INT ? VALUE_INT : VALUE_FLOAT, .integer = number.i };
+}
 /* Borrows the text. */
 static inline struct value value_string(struct text text)
 {

@@ -4,17 +4,6 @@
 #include "worker/engine/natural.h"
 #include "worker/engine/value.h"
 
-struct value value_float(double f)
-{
-    return isfinite(f) ? (struct value){ .kind = VALUE_FLOAT, .number = f } : value_null();
-}
-
-struct value value_timestamp(int64_t ms)
-{
-    if (ms < CLOCK_MS_MIN || ms > CLOCK_MS_MAX) return value_null();
-    return (struct value){ .kind = VALUE_TIMESTAMP, .integer = ms };
-}
-
 double value_as_double(struct value number)
 {
     return number.kind == VALUE_INT ? (double)number.integer : number.number;

@@ -29,13 +29,6 @@ struct value value_map(const struct value_member *members, size_t count)
 }
 
 /* ---- scalars ---- */
-static struct value number_value(struct text source)
-{
-    struct number number = number_parse(source);
-    if (number.kind == NUMBER_OVERFLOW) return value_null();
-    return number.kind == NUMBER_INT ? value_int(number.i) : value_float(number.f);
-}
-
 static struct text unescaped(struct work *work, const struct scan_value *string)
 {
     if (string->kind == SCAN_STRING) return string->text;
@@ -57,7 +50,7 @@ struct value value_of_scan(struct work *work, const struct scan_value *source)
     case SCAN_MISSING: case SCAN_UNREAD: case SCAN_NULL: return value_null();
     case SCAN_FALSE: return value_bool(false);
     case SCAN_TRUE: return value_bool(true);
-    case SCAN_NUMBER: return number_value(source->text);
+    case SCAN_NUMBER: return value_of_number(source->text);
     case SCAN_STRING: return value_string_of_input(source->text);
     case SCAN_ESCAPED: {
         struct text text = unescaped(work, source);

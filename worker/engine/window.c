@@ -228,7 +228,8 @@ static struct held *make_pane(struct pipeline *p, struct stage *stage, struct ce
 static void pass_result(struct pipeline *p, struct stage *stage, struct key key)
 {
     const struct window *w = stage->own;
-    struct event base = { .kind = EVENT_BUILT, .type = stage->op->type, .time_ms = p->vm.now_ms }, result;
+    struct event base, result;
+    event_begin(&base, stage->op->type, p->vm.now_ms);
     w->given[0] = key_is_there(key) ? key_value(&p->vm.work, key) : value_null();
     p->vm.given = w->given;
     if (build_run(stage->build, &p->vm, &base, &result)) stage_pass(p, stage, key, &result);
@@ -241,10 +242,8 @@ static void pass_aggregates(struct pipeline *p, struct stage *stage, struct cell
     struct aggregate_rows rows;
     if (!load_values(p, stage, cell, &rows)) return;
     if (w->is_sliding && head_of(stage, cell)->front > 0) {
-        all = aggregates_new(w->aggregates, &p->vm.work);
+        all = aggregates_merged(w->aggregates, pool, pane(stage, cell, 0), &p->vm.work, record);
         if (all == NULL) return;
-        aggregates_copy(w->aggregates, pool, all, pane(stage, cell, 0));
-        aggregates_merge(w->aggregates, pool, all, &p->vm.work, record);
     }
     aggregates_results(w->aggregates, all != NULL ? all : record, &p->vm.work, rows, w->given + 1);
     pass_result(p, stage, key);

@@ -26,21 +26,6 @@ void *work_alloc(struct work *work, size_t size_bytes)
     return memory;
 }
 
-void *work_alloc_structure(struct work *work, size_t size_bytes)
-{
-    if (work->bytes_used + size_bytes > WORK_BYTES_MAX) {
-        work_fault(work);
-        return NULL;
-    }
-    work->bytes_used += size_bytes;
-    return arena_alloc(&work->arena, size_bytes);
-}
-
-struct work_mark work_mark(const struct work *work)
-{
-    return (struct work_mark){ .arena = arena_mark(&work->arena), .bytes_used = work->bytes_used };
-}
-
 void work_rewind(struct work *work, struct work_mark mark)
 {
     arena_rewind(&work->arena, mark.arena);

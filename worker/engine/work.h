@@ -98,8 +98,19 @@ void work_change_stream(struct work *work, uint32_t stream);
 /* NULL if the budget is spent. */
 void *work_alloc(struct work *work, size_t size_bytes);
 /* The same without steps, for events: they are built after the steps are spent, too. */
-void *work_alloc_structure(struct work *work, size_t size_bytes);
-struct work_mark work_mark(const struct work *work);
+static inline void *work_alloc_structure(struct work *work, size_t size_bytes)
+{
+    if (work->bytes_used + size_bytes > WORK_BYTES_MAX) {
+        work_fault(work);
+        return NULL;
+    }
+    work->bytes_used += size_bytes;
+    return arena_alloc(&work->arena, size_bytes);
+}
+static inline struct work_mark work_mark(const struct work *work)
+{
+    return (struct work_mark){ .arena = arena_mark(&work->arena), .bytes_used = work->bytes_used };
+}
 /* Gives back what was allocated since. Values that were read from inputs before and parsed since are parsed again. */
 void work_rewind(struct work *work, struct work_mark mark);
 /* What is done between suspend and resume costs nothing: writing an output must not change what the program computes. */
