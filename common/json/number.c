@@ -181,8 +181,8 @@ struct number number_parse(struct text source)
     struct number_short simple;
     uint64_t whole;
     if (source.length > 17) return parse_long(source);
-    if (number_read_short(source, &simple)) return number_of_short(&simple);
     if (read_digits(source, &whole)) return int_of(false, whole);
+    if (number_read_short(source, &simple)) return number_of_short(&simple);
     const char *at = source.data, *end = source.data + source.length;
     bool is_negative = *at == '-';
     at += is_negative;

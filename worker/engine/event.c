@@ -94,6 +94,7 @@ struct value event_as_part(struct work *work, const struct event *event)
 static struct value read_path(struct work *work, const struct event *event, const struct program_path *path, uint32_t nested)
 {
     const struct scan_value *field = &event->values[path->field];
+    if (path->segments_count == 1) return value_of_scan(work, field);
     uint64_t levels = path->segments_count - 1;
     if (field->kind != SCAN_OBJECT || !work_charge(work, levels * (field->text.length / WORK_BYTES_PER_STEP))) return value_null();
     if (nested != PROGRAM_NONE && event->values[nested].kind != SCAN_UNREAD) return value_of_scan(work, &event->values[nested]);
@@ -113,10 +114,10 @@ __attribute__((noinline)) static struct value find_path(struct work *work, const
 struct value event_read_path(struct work *work, const struct event *event, const struct program *program, uint32_t index)
 {
     const struct program_path *path = &program->paths[index];
-    if (event->kind == EVENT_BUILT || path->segments_count != 1) return find_path(work, event, program, index);
-    const struct scan_value *field = &event->values[path->field];
-    if (field->kind == SCAN_NUMBER) return event->cache[index] = value_of_number(field->text);
-    return event->cache[index] = value_of_scan(work, field);
+    bool is_number = event->kind != EVENT_BUILT && path->segments_count == 1 && event->values[path->field].kind == SCAN_NUMBER;
+    if (!is_number) return find_path(work, event, program, index);
+    struct value *cached = &event->cache[index];
+    return *cached = value_of_number(event->values[path->field].text);
 }
 
 bool event_has_field(const struct event *event, const struct program *program, uint32_t index)

@@ -52,29 +52,30 @@ static struct value read_capture(struct offer *offer, const struct program_captu
 {
     return event_capture(&offer->p->vm.work, offer->event, offer->p->program, capture);
 }
-static const struct held *share(struct offer *offer, uint32_t index)
+__attribute__((noinline)) static void make_shared(struct offer *offer, const struct match *m, uint32_t index)
 {
-    const struct match *m = offer->stage->own;
-    if ((offer->shared_known >> index & 1) == 0)
-        held_set(&offer->stage->store.pool, &m->shared[index], &offer->p->vm.work, read_capture(offer, &m->program->captures[index]));
+    struct work *work = &offer->p->vm.work;
+    uint64_t steps_left = work_suspend(work);               /* keeping an event must not change what the program computes */
+    held_set(&offer->stage->store.pool, &m->shared[index], work, read_capture(offer, &m->program->captures[index]));
+    work_resume(work, steps_left);
     offer->shared_known |= UINT64_C(1) << index;
-    return &m->shared[index];
 }
 static void forget_shared(struct offer *offer)
 {
     const struct match *m = offer->stage->own;
-    for (uint32_t i = 0; offer->shared_known >> i > 0 && i < m->program->captures_count; i++)
-        if (m->shared[i].form == HELD_SHARED) held_clear(&offer->stage->store.pool, &m->shared[i]);
+    for (uint64_t known = offer->shared_known; known != 0; known &= known - 1) held_clear(&offer->stage->store.pool, &m->shared[__builtin_ctzll(known)]);
 }
 __attribute__((noinline)) static void capture_own(struct offer *offer, const struct program_capture *capture, struct held *held)
 {
     struct pool *pool = &offer->stage->store.pool;
     struct work *work = &offer->p->vm.work;
+    uint64_t steps_left = work_suspend(work);
     if (capture->kind == PROGRAM_CAPTURE_COUNT) *held = (struct held){ .kind = VALUE_INT, .integer = held->integer + 1 };
     else if (capture->kind == PROGRAM_CAPTURE_TIMES) held_push(pool, held, work, value_int(offer->p->vm.now_ms));
     else if (program_loop_is_open(offer->stage->op->match->steps[capture->step].loop) && capture->kind == PROGRAM_CAPTURE_EVENT)
         held_push(pool, held, work, read_capture(offer, capture));
     else held_set(pool, held, work, read_capture(offer, capture));
+    work_resume(work, steps_left);
 }
 static bool is_complete(const struct match *m, const struct run *run)
 {
@@ -103,12 +104,13 @@ static void capture(struct offer *offer, struct held *row, struct run *run, uint
 {
     const struct match *m = offer->stage->own;
     const struct way *way = &m->ways[step];
-    uint64_t steps_left = work_suspend(&offer->p->vm.work);              /* keeping an event must not change what the program computes */
-    for (uint32_t i = 0; i < way->shared_count; i++)
-        held_copy(&offer->stage->store.pool, &row[way->captures[i]], share(offer, m->shared_as[way->captures[i]]));
-    for (uint32_t i = way->shared_count; i < way->captures_count; i++)
-        capture_own(offer, &m->program->captures[way->captures[i]], &row[way->captures[i]]);
-    work_resume(&offer->p->vm.work, steps_left);
+    const uint32_t *at = way->captures;
+    for (const uint32_t *end = at + way->shared_count; at < end; at++) {
+        uint32_t shared = m->shared_as[*at];
+        if ((offer->shared_known >> shared & 1) == 0) make_shared(offer, m, shared);
+        held_copy(&offer->stage->store.pool, &row[*at], &m->shared[shared]);
+    }
+    for (const uint32_t *end = way->captures + way->captures_count; at < end; at++) capture_own(offer, &m->program->captures[*at], &row[*at]);
     run->input = (uint16_t)offer->input;
     run->at[m->program->steps[step].group] = (uint8_t)step;
     run->bound = way->bound == PROGRAM_NONE ? 0 : bound_of(&row[way->bound]);
@@ -277,7 +279,7 @@ __attribute__((noinline)) static bool forget_oldest(struct pipeline *p, struct s
     }
     return true;
 }
-static bool is_alive(struct pipeline *p, struct stage *stage, struct held *row, struct run *run)
+static inline bool is_alive(struct pipeline *p, struct stage *stage, struct held *row, struct run *run)
 {
     return p->vm.now_ms <= run->ends_ms || forget_oldest(p, stage, row, run);
 }
@@ -285,15 +287,15 @@ static bool is_full(const struct match *m, const struct held *row, uint32_t step
 {
     return m->counts[step] != PROGRAM_NONE && row[m->counts[step]].integer >= LIMIT_MATCH_LOOP_EVENTS_MAX;
 }
-/* A last loop lives on after its match, to give one with each further event. */
 static void advance(struct offer *offer, struct held *row, struct run *run, uint32_t step)
 {
     offer->p->is_kept = true;
     const struct match *m = offer->stage->own;
     const struct program_match *program = m->program;
     capture(offer, row, run, step);
-    run->is_matched = !program->is_absence && is_complete(m, run);
-    run->is_over = run->is_matched && (program->groups_count > 1 || !program_loop_is_open(program->steps[program->steps_count - 1].loop));
+    bool is_matched = (program->groups_count == 1 ? (m->complete >> step & 1) != 0 : is_complete(m, run)) & !program->is_absence;
+    run->is_matched = is_matched;
+    run->is_over = is_matched & m->matches_once;
 }
 /* The run has taken this input by another name: it neither takes it again nor is ended by it. */
 static bool has_taken_already(const struct offer *offer, const struct run *run)

@@ -125,6 +125,7 @@ struct match *match_create(const struct program_match *program)
     find_captures(m);
     find_ways(m);
     find_length(m);
+    m->matches_once = program->groups_count > 1 || !program_loop_is_open(program->steps[program->steps_count - 1].loop);
     m->wakes = mem_zalloc_array(program->inputs_count, sizeof *m->wakes);
     for (uint32_t i = 0; i < program->steps_count; i++)
         m->wakes[program->steps[i].input] |= i > 0 || program_loop_is_open(program->steps[i].loop) || program->groups_count > 1;

@@ -7,11 +7,6 @@
 /* More than the digits of any number_short: a bound there is none. */
 #define DECIMAL_LIMIT 1000000000
 
-struct predicate_set {
-    uint32_t count;
-    struct predicate_test tests[];
-};
-
 #define ORDER_BIT(order) (1u << (order))
 
 static uint8_t orders_of(enum predicate_kind kind)
@@ -236,11 +231,6 @@ __attribute__((noinline)) static bool tree_is_true(const struct predicate_set *s
 bool predicate_ask(const struct predicate_set *set, struct vm *vm, const struct predicate_test *test)
 {
     return test->is_range ? range_is_true(vm, test) : tree_is_true(set, vm, test);
-}
-
-const struct predicate_test *predicate_get(const struct predicate_set *set, uint32_t index)
-{
-    return &set->tests[index];
 }
 
 bool predicate_as_comparison(const struct predicate_set *set, uint32_t index, struct predicate_comparison *out)

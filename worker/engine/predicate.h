@@ -34,13 +34,16 @@ struct predicate_test {
     struct value value;
 };
 
-struct predicate_set;
+struct predicate_set {
+    uint32_t count;
+    struct predicate_test tests[];
+};
 
 /* One test for each of program.predicates. Call it after the globals are set. The caller owns the result. */
 struct predicate_set *predicate_set_create(const struct vm *vm);
 void predicate_set_free(struct predicate_set *set);
 /* Valid as long as the set. */
-const struct predicate_test *predicate_get(const struct predicate_set *set, uint32_t index);
+static inline const struct predicate_test *predicate_get(const struct predicate_set *set, uint32_t index) { return &set->tests[index]; }
 
 static inline bool predicate_is_within(const struct predicate_test *test, struct value v)   /* of a range */
 {
