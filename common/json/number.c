@@ -169,7 +169,7 @@ static inline bool read_digits(struct text source, uint64_t *out)
     size_t before = source.length - 8;
     memcpy(&last, source.data + before, sizeof last);
     last ^= NUMBER_EVERY_BYTE * '0';
-    uint64_t first = number_load_word(source.data, before) ^ (NUMBER_EVERY_BYTE * '0') << (64 - 8 * before);
+    uint64_t first = number_load_digits(source.data, before);
     if ((number_others_than_digits(first) | number_others_than_digits(last)) != 0) return false;
     *out = number_join_digits(first) * UINT64_C(100000000) + number_join_digits(last);
     return true;

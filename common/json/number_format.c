@@ -208,6 +208,8 @@ bool number_is_shortest(struct text source)
     at += is_negative;
     if (end - at > 16) return false;                        /* 15 digits and a point */
     const char *first = at;
+    size_t length = (size_t)(end - at);
+    if (length <= NUMBER_SHORT_DIGITS && number_others_than_digits(number_load_digits(at, length)) == 0) return !(is_negative && *first == '0');
     while (at < end && (unsigned)*at - '0' < 10) at++;
     if (at == end) return end - first <= 15 && !(is_negative && *first == '0');
     if (*at != '.') return false;

@@ -28,6 +28,12 @@ static inline uint64_t number_load_word(const char *at, size_t length)
     return ((uint64_t)(unsigned char)at[0] | (uint64_t)(unsigned char)at[middle] << 8 * middle | (uint64_t)(unsigned char)at[last] << 8 * last) << unused;
 }
 
+/* The same with '0' taken from each. */
+static inline uint64_t number_load_digits(const char *at, size_t length)
+{
+    return number_load_word(at, length) ^ (NUMBER_EVERY_BYTE * '0') << (64 - 8 * length);
+}
+
 /* The highest bit of each byte that was no digit before '0' was taken from it. No carry: every byte is below 0x80. */
 static inline uint64_t number_others_than_digits(uint64_t digits)
 {
@@ -48,7 +54,7 @@ static inline bool number_read_short(struct text source, struct number_short *ou
     bool is_negative = *source.data == '-';
     size_t length = source.length - is_negative;
     if (length > NUMBER_SHORT_DIGITS) return false;
-    uint64_t digits = number_load_word(source.data + is_negative, length) ^ (NUMBER_EVERY_BYTE * '0') << (64 - 8 * length);
+    uint64_t digits = number_load_digits(source.data + is_negative, length);
     uint64_t others = number_others_than_digits(digits);
     out->is_negative = is_negative;
     out->decimals = 0;

@@ -51,7 +51,7 @@ static bool read_time(struct pipeline *p, const struct program_from *from, int64
 static void reach(struct pipeline *p, int64_t time_ms)
 {
     uint64_t output_bytes_left = p->vm.work.output_bytes_left;
-    if (time_ms > p->event_time->target_ms) p->event_time->target_ms = time_ms;
+    p->event_time->target_ms = time_ms > p->event_time->target_ms ? time_ms : p->event_time->target_ms;       /* no branch: equal times come by chance */
     clock_advance(p, p->event_time->target_ms > p->vm.now_ms ? p->event_time->target_ms : p->vm.now_ms);
     work_begin(&p->vm.work);
     p->vm.work.output_bytes_left = output_bytes_left;

@@ -47,7 +47,10 @@ struct value held_get_any(const struct held *held, struct work *work);
 /* What it holds; text is borrowed until `held` changes. */
 static inline struct value held_get(const struct held *held, struct work *work)
 {
-    return held_is_scalar(held->kind) ? (struct value){ .kind = held->kind, .integer = held->integer } : held_get_any(held, work);
+    if (held_is_scalar(held->kind)) return (struct value){ .kind = held->kind, .integer = held->integer };
+    bool is_short_text = held->form == HELD_PLAIN && (held->kind == VALUE_STRING || held->kind == VALUE_UNSET);
+    if (!is_short_text) return held_get_any(held, work);
+    return (struct value){ .kind = held->kind, .is_source = held->is_source, .count = held->length, .string = held->text };
 }
 static inline struct value held_get_field(const struct held *held, struct work *work)         /* a missing one is null */
 {

@@ -129,24 +129,16 @@ bool key_is_good(struct key key)
     return value_skip(&scalar) && scalar.length == 0;
 }
 
-/* Multiplies to 128 bits and folds them (Wang Yi, wyhash). Keys come from devices: who does not know the seed cannot make them collide. */
-static inline uint64_t fold(uint64_t a, uint64_t b)
-{
-    uint128 product = (uint128)a * b;
-    return (uint64_t)product ^ (uint64_t)(product >> 64);
-}
-static const uint64_t odd[3] = { UINT64_C(0x9e3779b97f4a7c15), UINT64_C(0xd1b54a32d192ed03), UINT64_C(0x8cb92ba72f3d8dd7) };   /* any that look random */
-
-uint64_t key_hash(struct key key, uint64_t seed)
+uint64_t key_hash_any(struct key key, uint64_t seed)
 {
     if (key.length == 0) return 0;
     const char *at = key.data + 1;                          /* see key_equal */
-    uint64_t hash = seed ^ odd[0], a = 0, b = 0;
+    uint64_t hash = seed ^ KEY_ODD_0, a = 0, b = 0;
     size_t left = key.length - 1;
     for (; left > 16; at += 16, left -= 16) {
         memcpy(&a, at, 8);
         memcpy(&b, at + 8, 8);
-        hash = fold(a ^ odd[1], b ^ hash);
+        hash = key_fold(a ^ KEY_ODD_1, b ^ hash);
     }
     if (left >= 8) {                                        /* two words that may overlap; the length tells them apart */
         memcpy(&a, at, 8);
@@ -157,5 +149,5 @@ uint64_t key_hash(struct key key, uint64_t seed)
     } else if (left > 0) {
         a = (uint64_t)(uint8_t)at[0] << 16 | (uint64_t)(uint8_t)at[left / 2] << 8 | (uint8_t)at[left - 1];
     }
-    return fold(odd[2] ^ key.length ^ (uint64_t)(uint8_t)key.data[0] << 32, fold(a ^ odd[1], b ^ hash));
+    return key_hash_end(key, a, b ^ hash);
 }

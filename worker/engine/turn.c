@@ -49,17 +49,14 @@ int64_t pipeline_due_ms(const struct pipeline *p)
     return due_ms;
 }
 
-void clock_advance(struct pipeline *p, int64_t to_ms)
+/* False: it has stopped on its way. */
+__attribute__((noinline)) static bool run_due(struct pipeline *p, int64_t to_ms)
 {
     struct stage *stage;
     uint64_t outputs_max = p->event_time == NULL || p->options.outputs_at_once == 0 ? UINT64_MAX : outputs_of(p) + p->options.outputs_at_once;
-    p->reached_ms = to_ms;
     while (p->due_ms <= to_ms && (stage = next_due(p, &p->due_ms)) != NULL && p->due_ms <= to_ms) {
         int64_t due_ms = p->due_ms;
-        if (outputs_of(p) >= outputs_max) {
-            p->event_time->is_behind = true;
-            return;
-        }
+        if (outputs_of(p) >= outputs_max) return false;
         if (has_to_begin(stage)) {
             stage->class->begin(p, stage, to_ms);
             continue;
@@ -69,8 +66,15 @@ void clock_advance(struct pipeline *p, int64_t to_ms)
         stage->class->due(p, stage, store_take_due(&stage->store, due_ms), due_ms);
         end_turn(p);
     }
-    if (to_ms > p->vm.now_ms) p->vm.now_ms = to_ms;
-    if (p->event_time != NULL) p->event_time->is_behind = false;
+    return true;
+}
+
+void clock_advance(struct pipeline *p, int64_t to_ms)
+{
+    p->reached_ms = to_ms;
+    bool is_there = p->due_ms > to_ms || run_due(p, to_ms);
+    if (is_there) p->vm.now_ms = to_ms > p->vm.now_ms ? to_ms : p->vm.now_ms;
+    if (p->event_time != NULL) p->event_time->is_behind = !is_there;
 }
 
 void pipeline_advance(struct pipeline *p, uint64_t now_ms)
