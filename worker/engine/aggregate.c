@@ -433,11 +433,11 @@ static struct value ema(const struct value *column, uint32_t stride, uint64_t co
     for (uint64_t i = 0; i < count; i++) add_ema(state, n, column[i * stride]);
     return ema_result(state);
 }
-static struct value count_distinct(struct work *work, const struct value *column, uint32_t stride, uint64_t count)
+static struct value count_distinct(struct work *work, const struct value *column, uint32_t stride, uint64_t count, uint64_t seed)
 {
     struct store seen;
     OWNED(bytes_buffer) memory = { 0 };
-    store_init(&seen, &(struct store_form){ .cells_max = UINT32_MAX }, 0);
+    store_init(&seen, &(struct store_form){ .cells_max = UINT32_MAX }, seed);
     for (uint64_t i = 0; i < count; i++)
         if (column[i * stride].kind != VALUE_NULL) (void)store_make(&seen, key_of(work, &memory, column[i * stride]));
     struct value result = value_int(seen.count);
@@ -446,8 +446,10 @@ static struct value count_distinct(struct work *work, const struct value *column
 }
 
 __attribute__((noinline)) static struct value result_of_values(const struct aggregates *a, const struct program_aggregate *aggregate, struct work *work,
-                                                               const struct value *rows, uint64_t count)
+                                                               struct aggregate_rows kept)
 {
+    const struct value *rows = kept.values;
+    uint64_t count = kept.count;
     uint32_t stride = a->kept_count;
     const struct value *column = rows + kept_at(a, aggregate->argument);
     const struct value *shown = aggregate->shown == PROGRAM_NONE ? column : rows + kept_at(a, aggregate->shown);
@@ -455,7 +457,7 @@ __attribute__((noinline)) static struct value result_of_values(const struct aggr
     case AGGREGATE_MEDIAN: return percentile(work, column, stride, count, 50);
     case AGGREGATE_PERCENTILE: return percentile(work, column, stride, count, aggregate->number);
     case AGGREGATE_COLLECT: return collect(work, column, stride, count);
-    case AGGREGATE_COUNT_DISTINCT: return count_distinct(work, column, stride, count);
+    case AGGREGATE_COUNT_DISTINCT: return count_distinct(work, column, stride, count, kept.seed);
     case AGGREGATE_EMA: return ema(column, stride, count, aggregate->number);
     case AGGREGATE_TOP: return top_of_values(work, column, shown, stride, count, (uint32_t)aggregate->number);
     default: UNREACHABLE();
@@ -469,6 +471,6 @@ void aggregates_results(const struct aggregates *a, const struct held *record, s
         const struct program_aggregate *aggregate = &a->window->aggregates[i];
         if (a->part_of[i] != PROGRAM_NONE) results[i] = part_result(a, aggregate->kind, &a->parts[a->part_of[i]], record, work);
         else if (aggregate->kind == AGGREGATE_COUNT) results[i] = value_int((int64_t)count);
-        else results[i] = result_of_values(a, aggregate, work, rows.values, rows.count);
+        else results[i] = result_of_values(a, aggregate, work, rows);
     }
 }

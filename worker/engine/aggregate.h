@@ -29,6 +29,7 @@ void aggregates_clear(const struct aggregates *aggregates, struct pool *pool, st
 struct aggregate_rows {       /* the kept arguments of events, row after row; zeroed if there are none */
     const struct value *values;
     uint64_t count;
+    uint64_t seed;            /* for tables of them */
 };
 /* One value for each aggregate. */
 void aggregates_results(const struct aggregates *aggregates, const struct held *record, struct work *work, struct aggregate_rows rows, struct value *results);

@@ -129,16 +129,15 @@ bool key_is_good(struct key key)
     return value_skip(&scalar) && scalar.length == 0;
 }
 
-uint64_t key_hash_any(struct key key, uint64_t seed)
+uint64_t key_hash_bytes(struct text bytes, uint64_t left_seed, uint64_t right_seed)
 {
-    if (key.length == 0) return 0;
-    const char *at = key.data + 1;                          /* see key_equal */
-    uint64_t hash = seed ^ KEY_ODD_0, a = 0, b = 0;
-    size_t left = key.length - 1;
+    const char *at = bytes.data;
+    uint64_t hash = right_seed ^ KEY_ODD_0, secret = left_seed ^ KEY_ODD_1, a = 0, b = 0;
+    size_t left = bytes.length;
     for (; left > 16; at += 16, left -= 16) {
         memcpy(&a, at, 8);
         memcpy(&b, at + 8, 8);
-        hash = key_fold(a ^ KEY_ODD_1, b ^ hash);
+        hash = key_fold(a ^ secret, b ^ hash);
     }
     if (left >= 8) {                                        /* two words that may overlap; the length tells them apart */
         memcpy(&a, at, 8);
@@ -149,5 +148,5 @@ uint64_t key_hash_any(struct key key, uint64_t seed)
     } else if (left > 0) {
         a = (uint64_t)(uint8_t)at[0] << 16 | (uint64_t)(uint8_t)at[left / 2] << 8 | (uint8_t)at[left - 1];
     }
-    return key_hash_end(key, a, b ^ hash);
+    return key_fold(KEY_ODD_2 ^ bytes.length, key_fold(a ^ secret, b ^ hash));
 }

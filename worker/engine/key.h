@@ -17,7 +17,7 @@ struct key key_of(struct work *work, struct bytes_buffer *memory, struct value v
 struct value key_value(struct work *work, struct key key);
 bool key_is_good(struct key key);              /* read from bytes that somebody else wrote: can key_value take it? */
 
-/* Multiplies to 128 bits and folds them (Wang Yi, wyhash). Keys come from devices: who does not know the seed cannot make them collide. */
+/* Multiplies to 128 bits and folds them (Wang Yi, wyhash). */
 #define KEY_ODD_0 UINT64_C(0x9e3779b97f4a7c15)              /* any that look random */
 #define KEY_ODD_1 UINT64_C(0xd1b54a32d192ed03)
 #define KEY_ODD_2 UINT64_C(0x8cb92ba72f3d8dd7)
@@ -26,17 +26,18 @@ static inline uint64_t key_fold(uint64_t a, uint64_t b)
     uint128 product = (uint128)a * b;
     return (uint64_t)product ^ (uint64_t)(product >> 64);
 }
-static inline uint64_t key_hash_end(struct key key, uint64_t a, uint64_t b)
-{
-    return key_fold(KEY_ODD_2 ^ key.length ^ (uint64_t)(uint8_t)key.data[0] << 32, key_fold(a ^ KEY_ODD_1, b));
-}
-uint64_t key_hash_any(struct key key, uint64_t seed);
+/* A seed for each factor. Journals hold such hashes (worker/host/recent.c): it is the same in all versions. */
+uint64_t key_hash_bytes(struct text bytes, uint64_t left_seed, uint64_t right_seed);
+/* Keys come from devices: who does not know the seed cannot make them collide. It is in both factors: else a key could make one of them 0, and the other
+ * would not count. The first byte is apart as in key_equal. */
 static inline uint64_t key_hash(struct key key, uint64_t seed)
 {
     uint64_t number;
-    if (key.length != 1 + sizeof number) return key_hash_any(key, seed);
+    if (key.length == 0) return 0;
+    uint64_t tagged = seed ^ (uint8_t)key.data[0];
+    if (key.length != 1 + sizeof number) return key_hash_bytes(text_slice(key.data + 1, key.length - 1), seed, tagged);
     memcpy(&number, key.data + 1, sizeof number);
-    return key_hash_end(key, number, number ^ seed ^ KEY_ODD_0);
+    return key_fold(KEY_ODD_2, key_fold(number ^ seed ^ KEY_ODD_1, number ^ tagged ^ KEY_ODD_0));
 }
 
 static inline bool key_is_there(struct key key) { return key.length > 0; }

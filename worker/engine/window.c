@@ -154,7 +154,7 @@ static bool load_values(struct pipeline *p, const struct stage *stage, struct ce
     uint32_t count;
     const struct value *values = held_items(&cell->head[w->values_at], &p->vm.work, &count);
     if (count != (head->kept + head->gone) * w->kept) return false;
-    *out = (struct aggregate_rows){ .values = values + (size_t)head->gone * w->kept, .count = head->kept };
+    *out = (struct aggregate_rows){ .values = values + (size_t)head->gone * w->kept, .count = head->kept, .seed = stage->store.seed };
     return true;
 }
 

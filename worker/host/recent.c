@@ -8,8 +8,7 @@
 
 static uint64_t mark_of(uint16_t id, struct text topic, struct bytes payload)
 {
-    uint64_t hash = key_hash((struct key){ .data = topic.data, .length = (uint32_t)topic.length }, id);
-    return key_hash((struct key){ .data = (const char *)payload.data, .length = (uint32_t)payload.length }, hash) << 16 | id;
+    return key_hash_bytes(text_slice((const char *)payload.data, payload.length), 0, key_hash_bytes(topic, 0, id)) << 16 | id;
 }
 static uint64_t *at(const struct recent *recent, uint32_t position)
 {

@@ -165,3 +165,16 @@ TEST(bytes_that_are_no_store_are_refused)
     }
     bytes_buffer_free(&bytes);
 }
+
+TEST(no_first_value_of_a_key_makes_the_others_count_for_nothing)
+{
+    static const uint64_t firsts[] = { 0, KEY_ODD_0, KEY_ODD_1, KEY_ODD_2 };
+    for (size_t i = 0; i < ARRAY_COUNT(firsts); i++) {
+        char bytes[17] = { VALUE_INT };
+        struct key key = { .data = bytes, .length = sizeof bytes };
+        memcpy(bytes + 1, &firsts[i], sizeof firsts[i]);
+        uint64_t hash = key_hash(key, 42);
+        bytes[16] = 1;
+        CHECK(key_hash(key, 42) != hash);
+    }
+}

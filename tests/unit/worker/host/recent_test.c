@@ -68,3 +68,20 @@ TEST(on_the_next_connection_an_input_is_known_by_its_content)
     }
     recent_free(&recent);
 }
+
+/* Else an input that comes again after an upgrade would count twice. */
+TEST(inputs_are_known_by_what_the_first_release_wrote_into_its_journal)
+{
+    static const char *const payloads[] = { "", "1", "{\"a\":1}", "{\"seq\":12}", "{\"event_type\":\"Reading\",\"celsius\":71.5}" };
+    static const uint64_t marks[] = { UINT64_C(0x954f2af8531c0001), UINT64_C(0x09fe7d8238aa0002), UINT64_C(0x1dbf8dc163d60003),
+                                      UINT64_C(0x7aa5957549a80004), UINT64_C(0x70442ae79c5d0005) };
+    OWNED(bytes_buffer) written = { 0 };
+    struct recent recent = { 0 };
+    bytes_buffer_append(&written, &(uint32_t){ ARRAY_COUNT(marks) }, sizeof(uint32_t));
+    bytes_buffer_append(&written, marks, sizeof marks);
+    struct bytes in = bytes_buffer_view(&written);
+    CHECK(recent_read(&recent, &in));
+    for (uint16_t i = 0; i < ARRAY_COUNT(payloads); i++)
+        CHECK(recent_take(&recent, (uint16_t)(i + 1), TEXT("plant/7"), bytes_of(payloads[i], strlen(payloads[i])), true));
+    recent_free(&recent);
+}
