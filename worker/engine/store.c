@@ -248,9 +248,9 @@ struct held *cell_push(struct store *store, struct cell *cell)
 {
     struct cell_rows *rows = cell_rows(store, cell);
     if (rows->first + cell->rows_count == rows->capacity) {
-        bool is_half_free = rows->first > rows->capacity / 2;
-        if (is_half_free) rows_move(store, rows, 0, rows, rows->first, cell->rows_count);
-        if (is_half_free) rows->first = 0;
+        bool has_room = rows->first > rows->capacity / 4;          /* in front: at most three rows are moved for each that went */
+        if (has_room) rows_move(store, rows, 0, rows, rows->first, cell->rows_count);
+        if (has_room) rows->first = 0;
         else rows_resize(store, cell, rows->capacity == 0 ? 2 : rows->capacity * 2);
     }
     struct held *row = cell_row(store, cell, cell->rows_count);
