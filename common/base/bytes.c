@@ -2,17 +2,21 @@
 
 #include "common/base/mem.h"
 
-uint8_t *bytes_buffer_reserve(struct bytes_buffer *buffer, size_t length)
+/* Apart, so that who finds room, as every packet does, saves no registers for it. */
+__attribute__((noinline)) static uint8_t *buffer_grow(struct bytes_buffer *buffer, size_t length)
 {
     INVARIANT(length <= SIZE_MAX / 4 && buffer->length <= SIZE_MAX / 4);
-    size_t needed = buffer->length + length;
-    if (needed > buffer->capacity) {
-        size_t capacity = buffer->capacity < 64 ? 64 : buffer->capacity;
-        while (capacity < needed) capacity *= 2;
-        buffer->data = mem_realloc_array(buffer->data, capacity, 1);
-        buffer->capacity = capacity;
-    }
+    size_t capacity = buffer->capacity < 64 ? 64 : buffer->capacity;
+    while (capacity < buffer->length + length) capacity *= 2;
+    buffer->data = mem_realloc_array(buffer->data, capacity, 1);
+    buffer->capacity = capacity;
     return buffer->data + buffer->length;
+}
+
+uint8_t *bytes_buffer_reserve(struct bytes_buffer *buffer, size_t length)
+{
+    bool has_room = length <= buffer->capacity && buffer->length <= buffer->capacity - length;
+    return has_room ? buffer->data + buffer->length : buffer_grow(buffer, length);
 }
 
 void bytes_buffer_append(struct bytes_buffer *buffer, const void *data, size_t length)

@@ -126,6 +126,25 @@ bool text_is_utf8(struct text source)
     return true;
 }
 
+__attribute__((noinline)) static bool is_other_text(struct text source)
+{
+    return text_is_utf8(source) && memchr(source.data, '\0', source.length) == NULL;
+}
+
+/* Asked of the topic of every message, which is ASCII nearly always: a byte below 1 or above 127 shows in the highest bit of itself or of one less. */
+bool text_is_utf8_without_nul(struct text source)
+{
+    const char *at = source.data;
+    size_t left = source.length;
+    for (uint64_t word; left >= sizeof word; left -= sizeof word, at += sizeof word) {
+        memcpy(&word, at, sizeof word);
+        if (((word | (word - UINT64_C(0x0101010101010101))) & UINT64_C(0x8080808080808080)) != 0) return is_other_text(source);
+    }
+    while (left > 0)
+        if ((signed char)at[--left] <= 0) return is_other_text(source);
+    return true;
+}
+
 bool text_is_name(struct text source, size_t length_max)
 {
     if (source.length == 0 || source.length > length_max) return false;

@@ -49,6 +49,7 @@ MUST_CHECK int text_parse_u64(struct text source, uint64_t max, uint64_t *out);
 /* A decimal fraction such as "0.25". ERR_PARSE. */
 MUST_CHECK int text_parse_f64(struct text source, double *out);
 bool text_is_utf8(struct text source);                              /* RFC 3629: no surrogates, nothing overlong */
+bool text_is_utf8_without_nul(struct text source);                  /* as MQTT wants its strings (MQTT 5, section 1.5.4) */
 /* [A-Za-z0-9][A-Za-z0-9_.-]* of 1 to `length_max` bytes: names of groups, pipelines, workers, keys. */
 bool text_is_name(struct text source, size_t length_max);
 /* Same time for all inputs of one length pair; for secrets. */

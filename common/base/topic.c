@@ -60,8 +60,8 @@ bool topic_is_valid(struct text topic)
 {
     if (topic.length == 0 || topic.length > TOPIC_BYTES_MAX) return false;
     for (size_t i = 0; i < topic.length; i++)
-        if (topic.data[i] == '+' || topic.data[i] == '#' || topic.data[i] == '\0') return false;
-    return text_is_utf8(topic);
+        if (topic.data[i] == '+' || topic.data[i] == '#') return false;
+    return text_is_utf8_without_nul(topic);
 }
 
 bool topic_is_filter(struct text filter)

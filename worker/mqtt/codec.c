@@ -22,17 +22,7 @@ static uint32_t read_u8(struct reader *r)
     r->left--;
     return *r->at++;
 }
-static uint32_t read_u16(struct reader *r)
-{
-    uint32_t high = read_u8(r);
-    return high << 8 | read_u8(r);
-}
-static uint32_t read_u32(struct reader *r)
-{
-    uint32_t high = read_u16(r);
-    return high << 16 | read_u16(r);
-}
-static struct bytes read_bytes(struct reader *r, size_t length)
+static inline struct bytes read_bytes(struct reader *r, size_t length)
 {
     if (r->left < length) {
         r->has_failed = true;
@@ -43,8 +33,18 @@ static struct bytes read_bytes(struct reader *r, size_t length)
     r->left -= length;
     return out;
 }
+static inline uint32_t read_u16(struct reader *r)
+{
+    struct bytes two = read_bytes(r, 2);
+    return two.length == 0 ? 0 : (uint32_t)two.data[0] << 8 | two.data[1];
+}
+static uint32_t read_u32(struct reader *r)
+{
+    uint32_t high = read_u16(r);
+    return high << 16 | read_u16(r);
+}
 /* Variable byte integer (MQTT 5, section 1.5.5). */
-static uint32_t read_varint(struct reader *r)
+static inline uint32_t read_varint(struct reader *r)
 {
     uint32_t value = 0;
     for (unsigned shift = 0; shift <= 21; shift += 7) {
@@ -62,6 +62,7 @@ int mqtt_frame_read(struct bytes in, struct mqtt_frame *out)
     if (in.length < 2) return ERR_BUSY;
     frame.first = in.data[0];
     if (frame.first >> 4 == 0 || frame.first >> 4 == 15) return ERR_PROTOCOL;
+#pragma GCC unroll 4
     for (size_t i = 0; i < 4; i++) {
         if (i + 1 >= in.length) return ERR_BUSY;
         frame.body_bytes |= (size_t)(in.data[i + 1] & 0x7fu) << (7 * i);
@@ -115,12 +116,17 @@ static void read_property(struct reader *r, struct properties *out)
     if (id == 0x29) out->has_subscription_ids = value;
     if (id == 0x0b && (out->subscription == 0 || value < out->subscription)) out->subscription = value;
 }
-static void read_properties(struct reader *r, struct properties *out)
+static bool read_block(struct bytes block, struct properties *out)
+{
+    struct reader r = reader_of(block);
+    while (r.left > 0 && !r.has_failed) read_property(&r, out);
+    return !r.has_failed;
+}
+/* Inline, as most messages have none: their reader then stays in registers. */
+static inline void read_properties(struct reader *r, struct properties *out)
 {
     struct bytes block = read_bytes(r, read_varint(r));
-    struct reader inner = reader_of(block);
-    while (inner.left > 0 && !inner.has_failed) read_property(&inner, out);
-    r->has_failed = r->has_failed || inner.has_failed;
+    if (block.length > 0 && !read_block(block, out)) r->has_failed = true;
 }
 
 int mqtt_connack_read(struct bytes body, bool is_v5, struct mqtt_connack *out)
@@ -148,8 +154,7 @@ int mqtt_publish_read(uint8_t first, struct bytes body, bool is_v5, struct mqtt_
     if (is_v5) read_properties(&r, &p);
     if (r.has_failed || qos > 2 || (qos > 0 && id == 0)) return ERR_PROTOCOL;
     struct text text = text_slice((const char *)topic.data, topic.length);
-    bool is_topic = text.length > 0 && text_is_utf8(text) && memchr(text.data, '\0', text.length) == NULL;
-    if (!is_topic) return ERR_PROTOCOL;
+    if (text.length == 0 || !text_is_utf8_without_nul(text)) return ERR_PROTOCOL;
     *out = (struct mqtt_publish){ .topic = text, .payload = bytes_of(r.at, r.left), .id = (uint16_t)id, .qos = qos,
                                   .is_duplicate = (first & 8u) != 0, .is_retained = (first & 1u) != 0, .subscription = p.subscription };
     return 0;
@@ -220,7 +225,7 @@ static uint8_t *put_string(uint8_t *at, struct text string)
     return put_bytes(put_u16(at, (uint32_t)string.length), string.data, string.length);
 }
 /* Room for a packet whose body has `body_bytes`; the fixed header is written. */
-static uint8_t *begin(struct bytes_buffer *out, uint8_t first, size_t body_bytes)
+static inline uint8_t *begin(struct bytes_buffer *out, uint8_t first, size_t body_bytes)
 {
     uint8_t *at = bytes_buffer_reserve(out, 1 + varint_bytes(body_bytes) + body_bytes);
     return put_varint(put_u8(at, first), body_bytes);

@@ -103,6 +103,19 @@ TEST(utf8_is_checked_as_the_standard_says)
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) CHECK(text_is_utf8(text_of(cases[i].bytes)) == cases[i].is_valid);
 }
+
+TEST(a_nul_or_a_byte_that_is_no_text_is_found_at_every_place)
+{
+    char bytes[26];
+    for (size_t length = 1; length <= sizeof bytes; length++)
+        for (size_t at = 0; at < length; at++)
+            for (unsigned byte = 0; byte < 256; byte++) {
+                memset(bytes, at % 2 == 0 ? 1 : 127, sizeof bytes);
+                bytes[at] = (char)byte;
+                CHECK(text_is_utf8_without_nul(text_slice(bytes, length)) == (byte > 0 && byte < 128));
+            }
+    CHECK(text_is_utf8_without_nul(TEXT("k\xc3\xbc" "che/1/temperatur")) && !text_is_utf8_without_nul(TEXT("k\xc3\xbc" "che/1/\0")));
+}
 TEST(a_text_is_cut_between_characters)
 {
     static const struct { size_t bytes_max; const char *is; } cases[] = { { 0, "" }, { 1, "a" }, { 2, "a" }, { 3, "a\xc3\xa9" }, { 6, "a\xc3\xa9" },
