@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include "common/base/mem.h"
+#include "raft/core_rules.h"
 #include "raft/log_io.h"
 #include "raft/log_store.h"
 #include "raft/message_codec.h"
@@ -117,14 +118,9 @@ static void on_step(void *self)
 
 /* ---- driving it ---- */
 
-/* In `term`, with entries 2 to 1 + stored_count of stored_term behind the configuration. */
-static struct rig *rig_new(raft_term term, unsigned stored_count, raft_term stored_term)
+static void rig_start(struct rig *rig)
 {
-    struct rig *rig = mem_zalloc(sizeof *rig);
     struct text_builder why = { 0 };
-    (void)snprintf(rig->directory, sizeof rig->directory, "/tmp/perun-rules-XXXXXX");
-    INVARIANT(mkdtemp(rig->directory) != NULL && uv_loop_init(&rig->loop) == 0);
-    store_log(rig->directory, term, stored_count, stored_term);
     struct log_io_options options = { .loop = &rig->loop, .directory = rig->directory, .has_others = true, .file_bytes = 1u << 16, .check_ms = HOUR_MS,
                                       .seed = 1, .self = rig, .send = on_send, .on_step = on_step, .on_written = on_written };
     INVARIANT(log_io_open(&rig->io, &options, &why) == 0);
@@ -133,6 +129,16 @@ static struct rig *rig_new(raft_term term, unsigned stored_count, raft_term stor
     raft_set_heartbeat_timeout(&rig->raft, HOUR_MS);
     raft_set_election_timeout(&rig->raft, 5 * HOUR_MS);
     INVARIANT(raft_start(&rig->raft) == 0);
+}
+
+/* In `term`, with entries 2 to 1 + stored_count of stored_term behind the configuration. */
+static struct rig *rig_new(raft_term term, unsigned stored_count, raft_term stored_term)
+{
+    struct rig *rig = mem_zalloc(sizeof *rig);
+    (void)snprintf(rig->directory, sizeof rig->directory, "/tmp/perun-rules-XXXXXX");
+    INVARIANT(mkdtemp(rig->directory) != NULL && uv_loop_init(&rig->loop) == 0);
+    store_log(rig->directory, term, stored_count, stored_term);
+    rig_start(rig);
     return rig;
 }
 
@@ -171,14 +177,20 @@ static void remove_file(void *arg, const char *name)
     (void)disk->remove(disk->self, name);
 }
 
-static void rig_free(struct rig *rig)
+static void rig_stop(struct rig *rig)
 {
-    struct disk disk;
-    struct text_builder why = { 0 };
     finish_sends(rig);
     raft_close(&rig->raft, on_closed);
     CHECK(loop_until(&rig->loop, is_closed, rig, TEST_PATIENCE_MS));
     log_io_free(rig->io);
+    rig->is_closed = false;
+}
+
+static void rig_free(struct rig *rig)
+{
+    struct disk disk;
+    struct text_builder why = { 0 };
+    rig_stop(rig);
     INVARIANT(uv_loop_close(&rig->loop) == 0 && disk_open(&disk, rig->directory, &why) == 0 && disk.each(disk.self, remove_file, &disk) == 0);
     disk_close(&disk);
     (void)rmdir(rig->directory);
@@ -257,6 +269,18 @@ TEST(who_hands_over_leadership_still_has_one_vote_a_term)
     rig_free(rig);
 }
 
+TEST(a_candidate_commits_nothing_by_entries_that_it_has_not_written)
+{
+    struct rig *rig = rig_new(2, 0, 0);
+    hear_entries(rig, 2, 1, 1, 1, 1, 2);
+    elect(rig);                                      /* it claims entry 2, which is being written */
+    hear_copies(rig, 2, 2);
+    CHECK_INT(rig->raft.commit_index, 1);
+    written(rig, 0);
+    CHECK_INT(rig->raft.commit_index, 1);
+    rig_free(rig);
+}
+
 /* ---- what a leader commits ---- */
 
 TEST(entries_of_older_terms_are_committed_with_the_first_of_the_own_term)
@@ -308,6 +332,21 @@ TEST(what_a_majority_has_is_committed_though_the_leader_has_newer_entries)
     rig_free(rig);
 }
 
+TEST(a_leader_is_told_later_of_what_could_not_be_sent)
+{
+    struct rig *rig = rig_new(2, 0, 0);
+    struct raft_apply apply;
+    elect(rig);
+    hear_copies(rig, 2, 1);
+    rig->is_cut_off = true;
+    propose(rig, &apply);                            /* the core frees the request when it is told, and uses it after the call */
+    written(rig, 0);
+    CHECK_INT(rig->raft.state, RAFT_LEADER);
+    hear_copies(rig, 2, 2);
+    CHECK_INT(rig->raft.commit_index, 2);
+    rig_free(rig);
+}
+
 /* ---- what a follower confirms and applies ---- */
 
 TEST(a_heartbeat_confirms_and_commits_only_what_it_proves)
@@ -350,6 +389,20 @@ TEST(entries_that_were_cut_off_while_being_written_come_back_only_afterwards)
     written(rig, 2);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 2);
     CHECK_INT(rig->raft.last_stored, 2);
+    rig_free(rig);
+}
+
+TEST(entries_are_confirmed_in_their_order_and_when_they_are_written)
+{
+    struct rig *rig = rig_new(2, 0, 0);
+    hear_entries(rig, 2, 1, 1, 1, 1, 2);
+    hear_entries(rig, 2, 2, 2, 1, 2, 2);
+    CHECK(rig->sent.append_entries_result.last_log_index <= 1);
+    while (rig->raft.last_stored < 4 && rig->written < 2) {
+        written(rig, rig->written);
+        CHECK_INT(rig->sent.append_entries_result.last_log_index, rig->raft.last_stored);
+    }
+    CHECK_INT(rig->raft.last_stored, 4);
     rig_free(rig);
 }
 
@@ -411,13 +464,13 @@ TEST(nobody_leads_with_half_a_snapshot)
     rig_free(rig);
 }
 
-/* A change of members is heard of, and before it is known to be committed comes a snapshot from behind it. */
-TEST(a_change_of_members_that_a_snapshot_holds_is_no_longer_under_way)
+/* The leader of term 2 takes in a fourth member. All before that entry is committed. */
+static void hear_change(struct rig *rig, raft_index prev_index, raft_term prev_term)
 {
-    struct rig *rig = rig_new(2, 0, 0);
     struct raft_configuration members;
     struct bytes_buffer encoded = { 0 };
     three_voters(&members);
+    INVARIANT(raft_configuration_add(&members, 4, "four", RAFT_VOTER) == 0);
     configuration_encode(&encoded, &members);
     raft_configuration_close(&members);
     struct raft_entry *entry = raft_calloc(1, sizeof *entry);
@@ -426,12 +479,54 @@ TEST(a_change_of_members_that_a_snapshot_holds_is_no_longer_under_way)
     entry->batch = entry->buf.base;
     bytes_buffer_free(&encoded);
     hear(rig, 2, (struct raft_message){ .type = RAFT_IO_APPEND_ENTRIES, .append_entries = {
-        .term = 2, .prev_log_index = 1, .prev_log_term = 1, .leader_commit = 1, .entries = entry, .n_entries = 1 } });
+        .term = 2, .prev_log_index = prev_index, .prev_log_term = prev_term, .leader_commit = prev_index, .entries = entry, .n_entries = 1 } });
+}
+
+/* A change of members is heard of, and before it is known to be committed comes a snapshot from behind it. */
+TEST(a_change_of_members_that_a_snapshot_holds_is_no_longer_under_way)
+{
+    struct rig *rig = rig_new(2, 0, 0);
+    hear_change(rig, 1, 1);
     written(rig, 0);
     CHECK_INT(rig->raft.configuration_uncommitted_index, 2);
     hear_snapshot(rig);
     store_snapshot(rig);
     CHECK_INT(rig->raft.configuration_uncommitted_index, 0);           /* else it would refuse every change once it leads */
+    rig_free(rig);
+}
+
+static bool is_compacted(void *arg)
+{
+    return core_rules_term_of(&((struct rig *)arg)->raft, 1) == 0;
+}
+
+TEST(a_change_of_members_is_undone_though_the_members_before_are_compacted)
+{
+    struct rig *rig = rig_new(2, 0, 0);
+    raft_set_snapshot_threshold(&rig->raft, 20);
+    raft_set_snapshot_trailing(&rig->raft, 5);
+    hear_entries(rig, 2, 1, 1, 1, 40, 2);
+    written(rig, 0);
+    hear_entries(rig, 2, 41, 2, 41, 0, 0);
+    CHECK(loop_until(&rig->loop, is_compacted, rig, TEST_PATIENCE_MS));
+    hear_change(rig, 41, 2);
+    written(rig, rig->written);
+    CHECK_INT(rig->raft.configuration.n, 4);
+    hear_entries(rig, 3, 41, 2, 41, 1, 3);
+    CHECK_INT(rig->raft.configuration.n, 3);
+    rig_free(rig);
+}
+
+TEST(a_change_of_members_is_undone_after_a_restart)
+{
+    struct rig *rig = rig_new(2, 0, 0);
+    hear_change(rig, 1, 1);
+    written(rig, 0);
+    rig_stop(rig);
+    rig_start(rig);
+    CHECK_INT(rig->raft.configuration.n, 4);
+    hear_entries(rig, 3, 1, 1, 1, 1, 3);
+    CHECK_INT(rig->raft.configuration.n, 3);
     rig_free(rig);
 }
 
