@@ -1,5 +1,6 @@
-/* Stands in for libFuzzer where every change is tested: each input of the corpus, then changed copies of them, the same ones every time. The long
- * search is tests/fuzz/run. Without arguments; with files: those alone. The input that ended a run is kept beside the binary, in NAME.crash. */
+/* Stands in for libFuzzer where every change is tested: each input of the corpus, then changed copies of them, in the same order every time,
+ * for 5 s of a processor. The long search is tests/fuzz/run. Without arguments; with files: those alone. The input that ended a run is kept beside
+ * the binary, in NAME.crash. */
 #include <fcntl.h>
 #include <glob.h>
 #include <signal.h>
@@ -9,6 +10,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "common/base/clock.h"
 #include "common/base/macros.h"
 #include "common/base/mem.h"
 #include "common/base/rng.h"
@@ -16,6 +18,8 @@
 #define BYTES_MAX 4096u
 #define CHANGES_MAX 8u
 #define PIECE_MAX 32u
+#define SEARCH_NS UINT64_C(5000000000)
+#define RUNS_BETWEEN_LOOKS 64u             /* at the clock, which takes as long as a small input */
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 void __sanitizer_set_death_callback(void (*callback)(void)) __attribute__((weak));       /* of the sanitizers' runtime, where there is one */
@@ -107,8 +111,8 @@ int main(int argc, char **argv)
         read_input(&inputs[i], found.gl_pathv[i]);
         run(&inputs[i]);
     }
-    uint32_t runs = argc > 1 ? 0 : FUZZ_RUNS;
-    for (uint32_t n = 0; n < runs; n++) {
+    uint32_t runs = 0;
+    for (uint64_t end_ns = argc > 1 ? 0 : clock_thread_ns() + SEARCH_NS; runs % RUNS_BETWEEN_LOOKS != 0 || clock_thread_ns() < end_ns; runs++) {
         *changed = inputs[rng_below(&rng, found.gl_pathc)];
         for (uint64_t left = 1 + rng_below(&rng, CHANGES_MAX); left > 0; left--) change(changed, &rng, &inputs[rng_below(&rng, found.gl_pathc)]);
         run(changed);
