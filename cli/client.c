@@ -12,7 +12,7 @@
 #define HEADERS_MAX 3
 #define SECONDS_MAX 86400                    /* of --timeout and --wait */
 #define ELECTION_MS 2000u                    /* most take less: so long a read waits for a leader */
-#define ELECTION_POLL_MS 100u
+#define POLL_MS 100u
 
 struct pending {                             /* one request on its way */
     bool is_done;
@@ -189,7 +189,7 @@ int client_call(struct client *client, enum http_method method, const char *path
     int exit_code = ask_servers(client, method, path, body, out);
     while (exit_code == EXIT_DONE && waits_for_leader(client, out)) {
         client_answer_free(out);
-        client_pause(client, ELECTION_POLL_MS);
+        client_pause(client, POLL_MS);
         exit_code = ask_servers(client, method, path, body, out);
     }
     return exit_code;
@@ -271,10 +271,62 @@ int client_do(struct client *client, enum http_method method, const char *path, 
     return exit_code;
 }
 
-double client_wait_s(const struct client *client)
+double client_begin_wait(struct client *client)
 {
-    double most = client->options->timeout * 0.8;
-    return client->options->wait < most ? client->options->wait : most;
+    double wait_s = client->options->wait, most_s = client->options->timeout * 0.8;
+    if (most_s > LIMIT_WAIT_S_MAX) most_s = LIMIT_WAIT_S_MAX;
+    client->wait_until_ms = wait_s <= most_s ? 0 : clock_monotonic_ms() + (uint64_t)(wait_s * 1000);
+    return wait_s < most_s ? wait_s : most_s;
+}
+
+bool client_may_wait(const struct client *client)
+{
+    return clock_monotonic_ms() < client->wait_until_ms;
+}
+
+/* Reads `name` of `collection` into *answer, again and again while it is under way and --wait lasts. */
+static int wait_for(struct client *client, const char *collection, const char *name, bool (*is_under_way)(const struct json *), struct client_answer *answer)
+{
+    OWNED(text_builder) path = { 0 };
+    text_append_cstr(&path, collection);
+    client_append_segment(&path, name);
+    int exit_code;
+    do {
+        client_answer_free(answer);
+        client_pause(client, POLL_MS);
+        exit_code = client_call(client, HTTP_GET, text_builder_cstr(&path), NULL, answer);
+    } while (exit_code == EXIT_DONE && client_may_wait(client) && (answer->status == 503 || is_under_way(answer->json)));
+    return exit_code;
+}
+
+static bool is_deploying(const struct json *group)
+{
+    return strcmp(json_text_or(group, "status", ""), "deploying") == 0 || strcmp(json_text_or(json_get(group, "rollout"), "state", ""), "rolling") == 0;
+}
+
+int client_wait_for_group(struct client *client, const char *name, struct client_answer *answer)
+{
+    unsigned written = answer->status;
+    if (!client_may_wait(client) || (answer->json != NULL && !is_deploying(answer->json))) return EXIT_DONE;
+    int exit_code = wait_for(client, "/pipeline-groups/", name, is_deploying, answer);
+    if (answer->status == 200 && written != 0) answer->status = written;
+    return exit_code;
+}
+
+static bool is_draining(const struct json *worker)
+{
+    return strcmp(json_text_or(worker, "status", ""), "draining") == 0 && json_first(json_get(worker, "assigned_pipelines")) != NULL;
+}
+
+int client_wait_for_worker(struct client *client, const char *name, unsigned *left)
+{
+    OWNED(client_answer) worker = { 0 };
+    if (*left == 0 || !client_may_wait(client)) return EXIT_DONE;
+    int exit_code = wait_for(client, "/workers/", name, is_draining, &worker);
+    if (worker.status != 200 && worker.status != 404) return exit_code;
+    *left = 0;
+    for (const struct json *p = json_first(json_get(worker.json, "assigned_pipelines")); p != NULL; p = json_next(p)) ++*left;
+    return EXIT_DONE;
 }
 
 bool client_is_json_output(const struct client *client)

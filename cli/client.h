@@ -27,6 +27,7 @@ struct client {
     struct rng rng;
     char stale_since[32];                    /* of the last answer: no leader has confirmed it since this time; "": it is of now */
     uint64_t stale_at_ms;                    /* when the first such answer came; 0: the last one is of now */
+    uint64_t wait_until_ms;                  /* the end of --wait; 0: the last write has waited all of it */
     const char *passphrase;                  /* for the secrets in a backup; borrowed; NULL: none */
     FILE *errors;                            /* where reasons are printed: standard error, unless a command shows them itself */
 };
@@ -56,8 +57,14 @@ int client_outcome(const struct client_answer *answer);
 void client_print_error(const struct client *client, const struct client_answer *answer, const char *place);
 /* One item of "diagnostics", whose place in the program stands in front: "error E021: no operator `emt` (did you mean `emit`?)" */
 void client_print_diagnostic(FILE *to, const struct json *diagnostic);
-/* --wait, but so that the answer comes within --timeout. */
-double client_wait_s(const struct client *client);
+/* --wait begins. Returns as much of it as one request may ask for: coordinators have a limit, and the answer must come within --timeout. */
+double client_begin_wait(struct client *client);
+/* --wait was more than that, and is not over. */
+bool client_may_wait(const struct client *client);
+/* The rest of --wait. *answer: the group as a write answered it, or zeroed; afterwards as it is then. EXIT_DONE, or an exit code as of client_call. */
+int client_wait_for_group(struct client *client, const char *name, struct client_answer *answer);
+/* The same for a worker that drains; *left: its pipelines. */
+int client_wait_for_worker(struct client *client, const char *name, unsigned *left);
 bool client_is_json_output(const struct client *client);
 void client_print_body(const struct client_answer *answer);
 void client_answer_free(struct client_answer *answer);

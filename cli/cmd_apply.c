@@ -48,20 +48,56 @@ static int call(struct client *client, enum http_method method, const char *coll
     OWNED(text_builder) path = { 0 };
     text_append_cstr(&path, collection);
     if (method != HTTP_POST) client_append_segment(&path, item->name);
-    if (method != HTTP_GET) text_append_format(&path, "?wait=%g", client_wait_s(client));
+    if (method != HTTP_GET) text_append_format(&path, "?wait=%g", client_begin_wait(client));
     return client_call(client, method, text_builder_cstr(&path), method == HTTP_GET ? NULL : item->body, answer);
 }
 
+/* The outcome of a group write as an exit code, with the reason printed. */
+static int group_outcome(const char *name, const struct client_answer *answer, bool is_rolled_back)
+{
+    const char *status = json_text_or(answer->json, "status", "");
+    const struct json *rollout = json_get(answer->json, "rollout");
+    if (is_rolled_back) {
+        fprintf(stderr, "perun: group %s, pipeline %s: %s; the version before is back\n", name, json_text_or(rollout, "failed_pipeline", "?"),
+                json_text_or(rollout, "error", "?"));
+        return EXIT_FAILED;
+    }
+    if (strcmp(status, "running") == 0) return EXIT_DONE;
+    for (const struct json *p = json_first(json_get(answer->json, "placements")); p != NULL; p = json_next(p)) {
+        const char *state = json_text_or(p, "status", ""), *error = json_text_or(p, "error", NOT_SAID);
+        if (strcmp(state, "Running") != 0)
+            fprintf(stderr, "perun: group %s, pipeline %s: %s: %s\n", name, json_text_or(p, "pipeline_name", "?"), state, error);
+    }
+    return strcmp(status, "deploying") == 0 ? EXIT_WAITED_IN_VAIN : EXIT_FAILED;
+}
+
+static bool has_rolled_back(const struct client_answer *group)
+{
+    return strcmp(json_text_or(json_get(group->json, "rollout"), "state", ""), "rolled_back") == 0;
+}
+
+/* What becomes of the group of `pipeline`, "GROUP/PIPELINE", in the rest of --wait. */
+static int user_outcome(struct client *client, const char *pipeline)
+{
+    OWNED(text_builder) name = { 0 };
+    OWNED(client_answer) group = { 0 };
+    text_append(&name, text_slice(pipeline, strcspn(pipeline, "/")));
+    int exit_code = client_wait_for_group(client, text_builder_cstr(&name), &group);
+    return exit_code != EXIT_DONE ? exit_code : group_outcome(text_builder_cstr(&name), &group, has_rolled_back(&group));
+}
+
 /* Pipelines that use it and do not run since as an exit code, with the reasons printed. */
-static int connector_outcome(const struct spec_item *item, const struct client_answer *answer)
+static int connector_outcome(struct client *client, const struct spec_item *item, const struct client_answer *answer)
 {
     int exit_code = EXIT_DONE;
     for (const struct json *p = json_first(json_get(answer->json, "not_running")); p != NULL; p = json_next(p)) {
         const char *status = json_text_or(p, "status", "?");
         bool is_back = strcmp(status, "rolled_back") == 0, has_failed = is_back || strcmp(status, "Failed") == 0;
-        fprintf(stderr, "perun: connector %s, pipeline %s: %s: %s%s\n", item->name, json_text_or(p, "pipeline", "?"), status,
-                json_text_or(p, "error", NOT_SAID), is_back ? "; its group uses the former content again" : "");
-        if (exit_code != EXIT_FAILED) exit_code = has_failed ? EXIT_FAILED : EXIT_WAITED_IN_VAIN;
+        int outcome = has_failed ? EXIT_FAILED : EXIT_WAITED_IN_VAIN;
+        if (!has_failed && client_may_wait(client)) outcome = user_outcome(client, json_text_or(p, "pipeline", "?"));
+        else fprintf(stderr, "perun: connector %s, pipeline %s: %s: %s%s\n", item->name, json_text_or(p, "pipeline", "?"), status,
+                     json_text_or(p, "error", NOT_SAID), is_back ? "; its group uses the former content again" : "");
+        if (exit_code != EXIT_FAILED && outcome != EXIT_DONE) exit_code = outcome;
     }
     return exit_code;
 }
@@ -80,26 +116,7 @@ static int apply_connector(struct client *client, const struct spec_item *item, 
     if (client_outcome(&answer) != EXIT_DONE) return refused(client, item, &answer);
     bool is_again = json_first(json_get(answer.json, "rolled_pipelines")) != NULL;
     report(client, "connector", item->name, is_update ? "updated" : is_again ? "tried again" : "up to date", &answer);
-    return client->options->wait > 0 ? connector_outcome(item, &answer) : EXIT_DONE;
-}
-
-/* The outcome of a group write as an exit code, with the reason printed. */
-static int group_outcome(const struct spec_item *item, const struct client_answer *answer, bool is_rolled_back)
-{
-    const char *status = json_text_or(answer->json, "status", "");
-    const struct json *rollout = json_get(answer->json, "rollout");
-    if (is_rolled_back) {
-        fprintf(stderr, "perun: group %s, pipeline %s: %s; the version before is back\n", item->name, json_text_or(rollout, "failed_pipeline", "?"),
-                json_text_or(rollout, "error", "?"));
-        return EXIT_FAILED;
-    }
-    if (strcmp(status, "running") == 0) return EXIT_DONE;
-    for (const struct json *p = json_first(json_get(answer->json, "placements")); p != NULL; p = json_next(p)) {
-        const char *state = json_text_or(p, "status", ""), *error = json_text_or(p, "error", NOT_SAID);
-        if (strcmp(state, "Running") != 0)
-            fprintf(stderr, "perun: group %s, pipeline %s: %s: %s\n", item->name, json_text_or(p, "pipeline_name", "?"), state, error);
-    }
-    return strcmp(status, "deploying") == 0 ? EXIT_WAITED_IN_VAIN : EXIT_FAILED;
+    return client->options->wait > 0 ? connector_outcome(client, item, &answer) : EXIT_DONE;
 }
 
 static uint64_t last_update(const struct client_answer *group)
@@ -135,15 +152,16 @@ static int apply_group(struct client *client, const struct spec_item *item, bool
     struct before before = { .update = UINT64_MAX };
     bool is_put = may_update && item->name[0] != '\0';
     int exit_code = is_put ? put_group(client, item, &answer, &before) : call(client, HTTP_POST, "/pipeline-groups", item, &answer);
+    if (exit_code == EXIT_DONE) exit_code = client_wait_for_group(client, item->name, &answer);
     if (exit_code != EXIT_DONE) return exit_code;
     if (client_outcome(&answer) != EXIT_DONE) return refused(client, item, &answer);
     bool is_updated = last_update(&answer) > before.update;
-    bool is_rolled_back = is_updated && strcmp(json_text_or(json_get(answer.json, "rollout"), "state", ""), "rolled_back") == 0;
+    bool is_rolled_back = is_updated && has_rolled_back(&answer);
     report(client, "group", item->name, is_rolled_back ? "rolled back" : is_updated ? "updated" : "up to date", &answer);
     spec_item_print_diagnostics(item, json_get(answer.json, "diagnostics"), NULL);
     if (is_updated && states_lost(answer.json) > before.states_lost)
         fprintf(stderr, "perun: group %s: what its windows and other operators remembered is lost in part; 'perun events' says why\n", item->name);
-    return client->options->wait > 0 ? group_outcome(item, &answer, is_rolled_back) : EXIT_DONE;
+    return client->options->wait > 0 ? group_outcome(item->name, &answer, is_rolled_back) : EXIT_DONE;
 }
 
 static void print_place(const struct spec_item *item, const struct json *place)

@@ -22,13 +22,16 @@ static int delete_object(struct client *client, char *const *arguments)
     OWNED(client_answer) answer = { 0 };
     text_append_cstr(&path, prefix);
     client_append_segment(&path, name);
-    if (strcmp(kind, "worker") == 0) text_append_format(&path, "?wait=%g%s", client_wait_s(client), options->force ? "&force=true" : "");
+    if (strcmp(kind, "worker") == 0) text_append_format(&path, "?wait=%g%s", client_begin_wait(client), options->force ? "&force=true" : "");
     int exit_code = client_do(client, HTTP_DELETE, text_builder_cstr(&path), NULL, &answer);
+    unsigned left = (unsigned)json_u64_or(answer.json, "pipelines_left", 0);
+    bool is_pending = answer.status == 202 && !client_may_wait(client);
+    if (exit_code == EXIT_DONE) exit_code = client_wait_for_worker(client, name, &left);
     if (exit_code != EXIT_DONE) return exit_code;
     if (client_is_json_output(client)) client_print_body(&answer);
-    else if (answer.status == 202) printf("%s %s: draining, %u pipelines left\n", kind, name, (unsigned)json_u64_or(answer.json, "pipelines_left", 0));
+    else if (is_pending || left > 0) printf("%s %s: draining, %u pipelines left\n", kind, name, left);
     else printf("%s %s: deleted\n", kind, name);
-    return answer.status == 202 ? EXIT_WAITED_IN_VAIN : EXIT_DONE;
+    return is_pending || left > 0 ? EXIT_WAITED_IN_VAIN : EXIT_DONE;
 }
 
 int cmd_delete(int argc, char **argv)

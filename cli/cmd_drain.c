@@ -25,15 +25,16 @@ static int drain(struct client *client, char *const *arguments)
     snprintf(body, sizeof body, "{\"timeout_secs\":%g}", options->timeout_secs);
     text_append_cstr(&path, "/workers/");
     client_append_segment(&path, arguments[0]);
-    text_append_format(&path, options->undo ? "/undrain" : "/drain?wait=%g", client_wait_s(client));
+    text_append_format(&path, options->undo ? "/undrain" : "/drain?wait=%g", client_begin_wait(client));
     int exit_code = client_do(client, HTTP_POST, text_builder_cstr(&path), options->undo ? NULL : body, &answer);
+    unsigned left = (unsigned)json_u64_or(answer.json, "pipelines_left", 0), all = left + (unsigned)json_u64_or(answer.json, "pipelines_migrated", 0);
+    if (exit_code == EXIT_DONE) exit_code = client_wait_for_worker(client, arguments[0], &left);
     if (exit_code != EXIT_DONE) return exit_code;
     if (client_is_json_output(client)) client_print_body(&answer);
     else if (options->undo) printf("worker %s: %s\n", arguments[0], json_text_or(answer.json, "status", ""));
-    else if (answer.status == 202)
-        printf("worker %s: draining, %u pipelines left\n", arguments[0], (unsigned)json_u64_or(answer.json, "pipelines_left", 0));
-    else printf("worker %s: drained, %u pipelines moved\n", arguments[0], (unsigned)json_u64_or(answer.json, "pipelines_migrated", 0));
-    return answer.status == 202 ? EXIT_WAITED_IN_VAIN : EXIT_DONE;
+    else if (left > 0) printf("worker %s: draining, %u pipelines left\n", arguments[0], left);
+    else printf("worker %s: drained, %u pipelines moved\n", arguments[0], all);
+    return left > 0 ? EXIT_WAITED_IN_VAIN : EXIT_DONE;
 }
 
 static int migrate(struct client *client, char *const *arguments)

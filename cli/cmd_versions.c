@@ -66,9 +66,10 @@ static int rollback(struct client *client, char *const *arguments)
     }
     text_append_cstr(&path, "/pipeline-groups/");
     client_append_segment(&path, arguments[0]);
-    text_append_format(&path, "/rollback?wait=%g", client_wait_s(client));
+    text_append_format(&path, "/rollback?wait=%g", client_begin_wait(client));
     text_append_format(&body, "{\"version\":%llu}", (unsigned long long)version);
     exit_code = client_do(client, HTTP_POST, text_builder_cstr(&path), text_builder_cstr(&body), &answer);
+    if (exit_code == EXIT_DONE) exit_code = client_wait_for_group(client, arguments[0], &answer);
     if (exit_code != EXIT_DONE) return exit_code;
     const char *status = json_text_or(answer.json, "status", "");
     if (client_is_json_output(client)) client_print_body(&answer);

@@ -20,6 +20,7 @@
 #define LIMIT_FACTS_BYTES (512u << 10)                   /* one message of facts to the leader, or of running instances to a coordinator */
 #define LIMIT_WS_QUEUE_BYTES_MAX (8u << 20)              /* unsent bytes to one worker; beyond it the socket is closed */
 #define LIMIT_REQUEST_DEADLINE_MS 9500u                  /* every answer starts within this */
+#define LIMIT_WAIT_S_MAX 9u                              /* ?wait: what a write may spend of that, waiting for its effect */
 #define LIMIT_LEADER_WAIT_MS 3000u                       /* a write waits this long for a leader */
 #define LIMIT_OPTION_SECONDS_MAX 2592000.0               /* 30 days: milliseconds of it fit into 32 bits */
 

@@ -39,7 +39,7 @@ bool api_query_wait(struct request *req, uint64_t *out_ms)
 {
     struct text value;
     double seconds = 5;
-    if (http_request_query(req->received, "wait", &value) && (text_parse_f64(value, &seconds) != 0 || seconds < 0 || seconds > 9)) {
+    if (http_request_query(req->received, "wait", &value) && (text_parse_f64(value, &seconds) != 0 || seconds < 0 || seconds > LIMIT_WAIT_S_MAX)) {
         request_fail(req, 400, "invalid_parameter", "wait must be a number of seconds from 0 to 9");
         return false;
     }

@@ -19,7 +19,8 @@ from tests.process.conftest import deploy_filters, filter_program
 
 
 def perun(cluster, *argv, stdin=None):
-    env = {"PERUN_SERVER": ",".join(cluster.peer_urls) if cluster else f"http://127.0.0.1:{free_port()}", "PATH": "/usr/bin:/bin", "PERUN_TIMEOUT": "60"}
+    env = {"PERUN_SERVER": ",".join(cluster.peer_urls) if cluster else f"http://127.0.0.1:{free_port()}", "PATH": "/usr/bin:/bin", "PERUN_TIMEOUT": "60",
+           "PERUN_WAIT": "30"}
     return subprocess.run([binary(), *argv], env=env, input=stdin, capture_output=True, text=True, timeout=60)
 
 
@@ -84,7 +85,8 @@ def test_the_commands_of_the_guide_do_what_it_says(single, tmp_path):
     typed = [re.match(r"\$ perun (.*)\n", text) for kind, text in blocks if kind == "console"]
     assert len(typed) == 3
     for command in typed:
-        done = subprocess.run([binary(), *command[1].split()], env={"PERUN_SERVER": single.peer_urls[0]}, cwd=tmp_path, capture_output=True, text=True, timeout=60)
+        done = subprocess.run([binary(), *command[1].split()], env={"PERUN_SERVER": single.peer_urls[0], "PERUN_WAIT": "30"}, cwd=tmp_path,
+                              capture_output=True, text=True, timeout=60)
         assert (done.returncode, done.stdout) == (0, command.string[command.end():]), done
 
 
@@ -236,7 +238,7 @@ def test_a_narrow_terminal_shows_everything(single):
         assert perun(single, "delete", "connector", connector["name"]).returncode == 0
 
 
-def test_an_update_that_empties_windows_says_so_and_a_drain_answers_within_its_timeout(single, tmp_path):
+def test_an_update_that_empties_windows_says_so_and_a_drain_says_what_is_left(single, tmp_path):
     def apply(limit):
         source = f'stream W = SensorReading.from(mq, topic: "in/0").window({limit}).aggregate(n: count()).to(mq, topic: "out")'
         (tmp_path / "w.json").write_text(json.dumps({"groups": [{"name": "g", "pipelines": [{"name": "p", "source": source}]}]}))
@@ -249,7 +251,7 @@ def test_an_update_that_empties_windows_says_so_and_a_drain_answers_within_its_t
     assert row.split(maxsplit=5)[5] == "none: only one worker  -", row
     done = apply(60)
     assert (done.returncode, done.stdout) == (0, "group g: updated, running\n") and "remembered is lost" in done.stderr, done
-    done = perun(single, "drain", "w1", "--timeout", "8", "--wait", "9")
+    done = perun(single, "drain", "w1", "--wait", "0.3")
     assert (done.returncode, done.stdout) == (4, "worker w1: draining, 1 pipelines left\n"), done
 
 

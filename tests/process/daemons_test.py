@@ -322,7 +322,7 @@ def test_simulate_counts(tmp_path, events, name):
 
 def test_a_wait_in_vain_is_4_and_no_server_is_3():
     with Cluster(coordinators=1, workers=1, broker=False) as cluster:
-        env = {"PERUN_SERVER": cluster.peer_urls[0]}
+        env = {"PERUN_SERVER": cluster.peer_urls[0], "PERUN_WAIT": "30"}
         group = json.dumps({"name": "g", "pipelines": [{"name": "p", "source": PROGRAM}]})
         assert perun("deploy", "-f", "-", env=env, stdin=group).returncode == 0
         done = perun("drain", "w1", "--wait", "0.3", env=env)

@@ -1,0 +1,62 @@
+"""--wait holds however long it is: a request waits some seconds at most, and the command goes on asking."""
+import json
+import socket
+import subprocess
+
+import pytest
+
+from tests.harness.cluster import Broker, Cluster, binary
+from tests.harness.process import PATIENCE_S, wait_until
+from tests.process.conftest import deploy_filters, filter_program
+
+SHOWS_READS = ["--log-level", "debug"]
+
+
+@pytest.fixture
+def single():
+    with Cluster(coordinators=1, workers=1, coordinator_flags=SHOWS_READS) as running:
+        yield running
+
+
+def outcome(cluster, argv, asks_for, mend, spec=None):
+    """Of a command that cannot end before mend() is called, which is done when its write has waited in vain and it has begun to ask."""
+    log, flags = cluster.coordinators[0].process, ["--server", cluster.peer_urls[0], "--wait", "100", "--timeout", "60"]
+    since = len(log.lines)
+    with subprocess.Popen([binary(), *argv, *flags], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as command:
+        try:
+            command.stdin.write(json.dumps(spec))
+            command.stdin.close()
+            wait_until(lambda: command.poll() is not None or sum(" http_read " in line and asks_for in line for line in log.lines[since:]) > 2, 60)
+            mend()
+            return command.wait(3 * PATIENCE_S), command.stdout.read()
+        finally:
+            command.kill()
+
+
+def test_apply_waits_for_a_group_and_for_the_users_of_a_connector(single):
+    late = Broker(single.folder, name="late")
+    deploy_filters(single, 1)
+    connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(late.port)}}
+    assert outcome(single, ["apply", "-f", "-"], "pipeline-groups/", late.start, {"connectors": [connector]}) == (0, "connector mq: updated\n")
+    assert late.process.terminate() == 0
+    group = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("a", "b")}]}
+    assert outcome(single, ["apply", "-f", "-"], "pipeline-groups/", late.start, group) == (0, "group g: created, running\n")
+    late.stop()
+
+
+def test_a_drain_waits_for_a_worker_with_room():
+    cluster = Cluster(coordinators=1, workers=2, coordinator_flags=SHOWS_READS)
+    late = cluster.workers.pop()
+    with cluster:
+        deploy_filters(cluster, 2)
+        cluster.workers.append(late)
+        assert outcome(cluster, ["drain", "w1"], "workers/", late.start) == (0, "worker w1: drained, 2 pipelines moved\n")
+
+
+@pytest.mark.parametrize("flags, asked", [(["--timeout", "10"], b"8"), (["--timeout", "70"], b"9"), (["--timeout", "70", "--wait", "0.5"], b"0.5")])
+def test_a_request_waits_no_longer_than_coordinators_allow_nor_than_its_answer_is_waited_for(flags, asked):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(PATIENCE_S)
+        with subprocess.Popen([binary(), "drain", "w1", "--server", f"http://127.0.0.1:{server.getsockname()[1]}", *flags], env={"PERUN_WAIT": "60"}):
+            with server.accept()[0] as peer, peer.makefile("rb") as request:
+                assert request.readline() == b"POST /api/v1/cluster/workers/w1/drain?wait=" + asked + b" HTTP/1.1\r\n"
