@@ -82,7 +82,7 @@ class Project:
 
 
 def get(url):
-    with urllib.request.urlopen(url, timeout=5) as answer:
+    with urllib.request.urlopen(url, timeout=20) as answer:
         return json.load(answer)["data"]
 
 

@@ -41,7 +41,7 @@ class Node:
         return code
 
     def health(self):
-        return self.api.get("/health", timeout=3.0).json
+        return self.api.get("/health").json
 
 
 class ContainerCluster:
@@ -85,7 +85,7 @@ class ContainerCluster:
         return {f"{g['group_name']}/{p['name']}": (p["worker_id"], p["status"], p["epoch"]) for g in topology["groups"] for p in g["pipelines"]}
 
     def raft(self, node):
-        return node.api.get("/raft/metrics", timeout=3.0).json
+        return node.api.get("/raft/metrics").json
 
     def leader(self, among=None):
         """The coordinator that all living ones, or all of these, name, and that calls itself leader; else None."""

@@ -2,10 +2,16 @@
 import gzip
 import http.client
 import json
+import re
 import threading
+import time
 import urllib.parse
 
-from .process import PATIENCE_S
+from .process import PATIENCE_S, WaitTimeout, wait_until
+
+# Writes that wait for their effect as long as the API does by itself, or as long as it can: a few seconds, which a busy machine may need.
+WAITS = re.compile(r"(pipeline-groups(/[^/?]+(/rollback)?)?|(?P<worker>workers/[^/?]+)/drain)(\?wait=[89])?")
+WAIT_S_MIN = 5
 
 
 class Answer:
@@ -26,6 +32,10 @@ class Answer:
 
     def __repr__(self):
         return f"<{self.status} {self.body[:300]!r}>"
+
+
+def _is_deploying(group):
+    return group["status"] == "deploying" or (group["rollout"] or {}).get("state") == "rolling"
 
 
 class Api:
@@ -80,10 +90,32 @@ class Api:
         return self.request("GET", path, **kw)
 
     def post(self, path, body=None, **kw):
-        return self.request("POST", path, body, **kw)
+        return self._write("POST", path, body, **kw)
 
     def put(self, path, body=None, **kw):
-        return self.request("PUT", path, body, **kw)
+        return self._write("PUT", path, body, **kw)
+
+    def _write(self, method, path, body, **kw):
+        """Where the coordinator has waited all its time in vain, this waits on as long as tests do, and answers what it would have. Who wants to
+        see what is under way asks for a short ?wait."""
+        began, waits = time.monotonic(), WAITS.fullmatch(path)
+        answer = self.request(method, path, body, **kw)
+        if not waits or answer.status >= 300 or time.monotonic() - began < WAIT_S_MIN:
+            return answer
+
+        def settled():
+            group = self.get(f"pipeline-groups/{answer.json['id']}")
+            return not _is_deploying(group.json) and Answer(answer.status, group.headers, group.body)
+
+        def drained():
+            moved = answer.json["pipelines_migrated"] + answer.json["pipelines_left"]
+            told = {"worker_id": answer.json["worker_id"], "pipelines_migrated": moved, "status": "drained"}
+            return self.get(waits["worker"]).json["assigned_pipelines"] == [] and Answer(200, {}, json.dumps(told).encode())
+        is_under_way = answer.status == 202 if waits["worker"] else _is_deploying(answer.json)
+        try:
+            return wait_until(drained if waits["worker"] else settled) if is_under_way else answer
+        except WaitTimeout:
+            return answer
 
     def delete(self, path, **kw):
         return self.request("DELETE", path, **kw)

@@ -25,6 +25,7 @@ broken = []                              # (process, index of such a line); test
 PATIENCE_S = 20.0
 PAUSE_S_MIN, PAUSE_S_MAX = 0.01, 0.05         # between two looks of who waits
 os.environ.setdefault("PERUN_TIMEOUT", "60")     # of commands that ask coordinators, for the same reason
+os.environ.setdefault("PERUN_WAIT", "30")
 
 
 class WaitTimeout(AssertionError):

@@ -125,9 +125,9 @@ PROGRAMS = {"keeps": KEEPS,
             "clean": 'stream A = Ev.from(clean, topic: "in/1").to(mq, topic: "out")\n'}
 
 
-def put(cluster, **changed):
+def put(cluster, wait=9, **changed):
     spec = {"name": "g", "pipelines": [{"name": name, "source": source} for name, source in {**PROGRAMS, **changed}.items()]}
-    return cluster.api().put("pipeline-groups/g?wait=9", spec).json["status"]
+    return cluster.api().put(f"pipeline-groups/g?wait={wait}", spec).json["status"]
 
 
 def test_a_session_that_the_broker_forgot_while_no_worker_was_there_is_told_everywhere():
@@ -136,7 +136,7 @@ def test_a_session_that_the_broker_forgot_while_no_worker_was_there_is_told_ever
         cluster.add_mqtt_connector()
         cluster.add_mqtt_connector("clean", clean="true")
         cluster.broker.process.terminate()
-        assert put(cluster) == "deploying"
+        assert put(cluster, wait=1) == "deploying"
         worker.process.kill()                                    # none has run yet: the next epoch finds no session, and none is missing
         worker.start()
         cluster.broker.start()

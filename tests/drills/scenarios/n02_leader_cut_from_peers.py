@@ -10,7 +10,7 @@ CUT_S = (1.0, 4.0)
 
 
 def state(coordinator):
-    return coordinator.api.get("/raft/metrics", timeout=3.0).json["state"]
+    return coordinator.api.get("/raft/metrics").json["state"]
 
 
 def is_refused(coordinator, number):
