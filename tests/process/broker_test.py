@@ -292,11 +292,13 @@ def test_injected_events_are_what_they_are_by_the_broker():
         answers = [api.post("pipeline-groups/g/inject", one), api.post("pipeline-groups/g/inject-batch", '{"events":[%s]}' % one),
                    api.post("pipeline-groups/g/inject-batch", {"events_text": '{"event_type":"E",%s' % fields[1:]}),
                    api.post("pipeline-groups/g/inject-batch", {"events_text": "E { x: 7.0, big: 9007199254740993, d: { a: [1e2, -0, 2.50] } }"})]
+        worker, pipeline_id = cluster.workers[0].api, shown(cluster)["id"]
+        answers += [worker.post(f"{pipeline_id}/events", one), worker.post(f"{pipeline_id}/events-batch", '{"events":[%s]}' % one)]
         source = Source(cluster.broker.port, ["in"])
         source.client.publish("in", fields, qos=1)
         wanted = '"half":3.5,"sum":8.0,"kind":"float","big":9007199254740994,"d":{"a":[1e2,-0,2.50]}}'
-        wait_until(lambda: len(outputs) == 5, 20, "five outputs")
-        assert outputs == [b'{"event_type":"S",' + wanted.encode()] * 5
+        wait_until(lambda: len(outputs) == 7, 20, "seven outputs")
+        assert outputs == [b'{"event_type":"S",' + wanted.encode()] * 7
         for answer in answers:
             assert wanted in answer.body.decode(), answer.body
         source.close()

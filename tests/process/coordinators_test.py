@@ -10,7 +10,7 @@ from tests.harness.preload import slow_disk
 from tests.harness.process import free_port, wait_until
 
 # Nobody takes a machine that stands still for a dead leader.
-PATIENT = ["--raft-heartbeat-ms", "200", "--raft-election-ms", "4000"]
+PATIENT = ["--raft-heartbeat-ms", "200", "--raft-election-ms", "20000"]
 FAILED = "peer_http_failed another coordinator cannot be reached by HTTP, though it runs"
 
 
@@ -88,6 +88,7 @@ def test_a_coordinator_that_advertises_an_address_where_nobody_listens_is_named_
     with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=PATIENT) as cluster:
         lost = next(c for c in cluster.coordinators if c is not cluster.leader())
         others = [c for c in cluster.coordinators if c is not lost]
+        term = cluster.leader().raft()["term"]
         lost.kill()
         lost.flags = [*lost.flags, "--advertise-address", f"http://127.0.0.1:{free_port()}"]
         lost.start()
@@ -96,6 +97,7 @@ def test_a_coordinator_that_advertises_an_address_where_nobody_listens_is_named_
             assert 'cause="nobody listens there"' in line and "remedy=" in line
         assert lost.api.get("connectors").status == 200
         assert [len(complaints(c)) for c in others] == [1, 1] and complaints(lost) == []
+        assert [c.raft()["term"] for c in others] == [term] * 2
 
 
 def test_a_restarted_coordinator_says_nothing_of_the_state_before_it_has_caught_up():

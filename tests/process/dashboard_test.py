@@ -420,6 +420,8 @@ def test_files_are_served_packed_and_asked_for_again_only_when_they_change(deplo
     url = deployed.coordinators[0].url + "/ui/main.js"
     status, headers, plain = fetch(url)
     assert (status, headers["content-type"], headers["cache-control"]) == (200, "text/javascript; charset=utf-8", "no-cache")
+    assert (headers["x-content-type-options"], headers["referrer-policy"]) == ("nosniff", "no-referrer")
+    assert len({fetch(coordinator.url + "/ui")[2] for coordinator in deployed.coordinators}) == 1
     policy = headers["content-security-policy"]
     assert "default-src 'none'" in policy and deployed.coordinators[0].url in policy
     _, headers, packed = fetch(url, accept_encoding="gzip, deflate")

@@ -49,11 +49,12 @@ def test_updates_that_rename_the_connector_lose_nothing(cluster):
     cluster.add_mqtt_connector("again", keepalive="50")
 
     def update(_):
-        for n in range(10):
+        for n in range(100):
             answer = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=changed(pairs, 0, ["again", "mq"][n % 2])))
             assert answer.status == 200 and answer.json["status"] == "running", answer
-    result = drive(cluster, pairs, 2000, update)
+    result = drive(cluster, pairs, 2000, update, rate=1500)
     assert result["lost"] == [] and result["foreign"] == [], result
+    assert placements(api)["p0"]["version"] == 101
 
 
 def test_an_update_that_fails_returns_to_the_last_good_version(cluster):

@@ -12,6 +12,7 @@ import pytest
 
 from tests.harness.cluster import PATIENT, binary
 from tests.harness.process import Process, free_port, wait_until
+from tests.process import coordinators_test
 
 ADDRESS = "subjectAltName=IP:127.0.0.1"
 
@@ -104,3 +105,20 @@ def test_renewed_certificates_are_served_without_a_restart(folder, group):
     with urllib.request.urlopen(f"{urls[0]}/metrics", timeout=10, context=context) as answer:
         ends = re.findall(r'^perun_certificate_expiry_timestamp_seconds\{use="(\w+)"\} (\S+)$', answer.read().decode(), re.M)
     assert sorted(use for use, _ in ends) == ["client", "server"] and all(float(end) > time.time() for _, end in ends), ends
+
+
+def test_coordinators_that_do_not_trust_each_others_certificate_say_so_once_and_keep_their_leader(folder):
+    ports = [free_port(2) for _ in range(3)]
+    flags = ["--raft-peers", ",".join(f"https://127.0.0.1:{port}" for port in ports), "--tls-cert", "server.crt", "--tls-key", "server.key"]
+    processes = {n: Process(f"c{n}", [binary(), "coordinator", "--port", port, "--raft-node-id", n, "--data-dir", f"d{n}", *flags, *coordinators_test.PATIENT],
+                            folder, cwd=folder).start() for n, port in enumerate(ports, 1)}
+    try:
+        for n, process in processes.items():
+            process.wait_line("leader_changed", 60)
+            for peer in set(processes) - {n}:
+                assert "--tls-ca-cert" in process.wait_line(f"{coordinators_test.FAILED} peer={peer}", 60)
+        assert [sum(" peer_http_failed " in line for line in p.lines) for p in processes.values()] == [2, 2, 2]
+        assert len({line.split(" leader changed ")[1] for p in processes.values() for line in p.lines if " leader_changed " in line}) == 1
+    finally:
+        for process in processes.values():
+            process.stop()

@@ -88,7 +88,7 @@ TEST(what_was_deleted_leaves_nothing_behind)
     log_configure(&(struct log_options){ .node = "test", .level = LOG_ERROR, .fd = STDERR_FILENO });
     (void)snprintf(source, sizeof source, "%s #%0*d", SOURCE, (int)(sizeof source - sizeof SOURCE - 4), 0);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    for (unsigned i = 0; i < 3000; i++) {
+    for (unsigned i = 0; i < 10000; i++) {
         (void)snprintf(id, sizeof id, "p%u", i);
         CHECK_INT(rig_start(&rig, &(struct rig_start){ .id = id, .epoch = 1, .source = source }), 0);
         if (i % 2 == 0) CHECK(rig_until(&rig, is_running, id));
