@@ -78,8 +78,8 @@ endfunction()
 perun_library(common_base common/base m)
 set_source_files_properties(common/base/version.c PROPERTIES COMPILE_DEFINITIONS "PERUN_VERSION=\"${PROJECT_VERSION}\";PERUN_COMMIT=\"${PERUN_COMMIT}\"")
 perun_library(common_json common/json common_base PkgConfig::CJSON)
-if(CMAKE_SYSTEM_PROCESSOR STREQUAL x86_64)         # called only where the processor has them
-  set_source_files_properties(common/json/shape_walk_avx2.c PROPERTIES COMPILE_OPTIONS "-mavx2;-mbmi;-mbmi2")
+if(CMAKE_SYSTEM_PROCESSOR STREQUAL x86_64)         # called only where the processor has them; tuned so, gcc puts nothing in front of each tzcnt
+  set_source_files_properties(common/json/shape_walk_avx2.c PROPERTIES COMPILE_OPTIONS "-mavx2;-mbmi;-mbmi2;-mtune=znver2;-falign-loops=1")
 endif()
 perun_library(common_vpl common/vpl common_base)
 perun_library(common_wire common/wire common_json)

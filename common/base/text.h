@@ -36,7 +36,9 @@ static inline bool text_equal_short(struct text a, struct text b)
     uint64_t x, y;
     uint32_t u, v;
     if (a.length != b.length) return false;
-    if (a.length < 4 || a.length > 16) return a.length == 0 || memcmp(a.data, b.data, a.length) == 0;
+    if (a.length > 16) return memcmp(a.data, b.data, a.length) == 0;
+    if (a.length < 4)
+        return a.length == 0 || (a.data[0] == b.data[0] && a.data[a.length / 2] == b.data[a.length / 2] && a.data[a.length - 1] == b.data[a.length - 1]);
     if (a.length < 8) {
         memcpy(&u, a.data, 4);
         memcpy(&v, b.data, 4);

@@ -59,7 +59,7 @@ void shape_tell_escapes(const struct shape *shape, struct scan_event *event, str
 static bool try_shape(struct shapes *shapes, const struct shape *shape, struct scan_event *event, struct scan_value *values)
 {
     shapes->walk.has_escapes = false;
-    if (shape->steps_count + 1 != shapes->marks_count || !shapes->vectors->walk(&shapes->walk, shape->steps, shape->steps_count)) return false;
+    if (shape->steps_count + 1 != shapes->marks_count || !shapes->vectors->walk(&shapes->walk, shape->steps)) return false;
     return shape_take(shape, &shapes->walk, shapes->values_count, event, values);
 }
 

@@ -109,8 +109,8 @@ struct shapes;
 struct shape_vectors {
     /* shapes_read: with all passes in one function. */
     bool (*find)(struct shapes *shapes, struct text source, struct scan_event *event, struct scan_value *values);
-    /* Compares the message with the steps. Only their guesses change. */
-    bool (*walk)(struct shape_walk *walk, struct shape_step *steps, uint32_t steps_count);
+    /* Compares the message with the steps, one less than it has marks. Only their guesses change. */
+    bool (*walk)(struct shape_walk *walk, struct shape_step *steps);
 };
 #define SHAPE_VECTORS 2u
 extern const struct shape_vectors shape_vectors_portable, shape_vectors_avx2;

@@ -85,11 +85,14 @@ static inline bool is_plain_string(const struct shape_walk *w, const char *begin
         if ((lanes_stops(v) & counted) != 0) return false;
         beyond_ascii = lanes_high(v) & counted;
     } else {
-        for (const char *at = begin; at < behind; at += LANES) {
-            lanes_vector v = lanes_load(behind - at < LANES ? behind - LANES : at);
-            if (lanes_stops(v) != 0) return false;
-            beyond_ascii |= lanes_high(v);
+        lanes_vector last = lanes_load(behind - LANES);
+        uint64_t stops = lanes_stops(last);
+        beyond_ascii = lanes_high(last);
+        for (const char *at = begin; at < behind - LANES; at += LANES) {
+            stops |= lanes_stops(lanes_load(at));
+            beyond_ascii |= lanes_high(lanes_load(at));
         }
+        if (stops != 0) return false;
     }
     return beyond_ascii == 0 || text_is_utf8(text_slice(begin, (size_t)(behind - begin)));
 }

@@ -16,6 +16,15 @@
 #include "common/json/shape_take.h"
 
 /* ---- the first pass ---- */
+static inline uint64_t commas_of(struct block b, bool is_plain, uint64_t *is_inside, uint64_t *misleading)
+{
+    if (is_plain) return b.commas;
+    uint64_t inside = bits_parity(b.quotes) ^ *is_inside;
+    *is_inside = (inside >> 63) != 0 ? UINT64_MAX : 0;
+    *misleading |= b.commas & inside;
+    return b.commas & ~inside;
+}
+
 /* Returns how many there are, 0 if too many. `is_plain`: all commas are marks, those inside strings too, which takes less time. */
 static inline uint32_t find_marks(struct shape_walk *w, bool is_plain)
 {
@@ -23,18 +32,12 @@ static inline uint32_t find_marks(struct shape_walk *w, bool is_plain)
     uint64_t is_inside = 0, misleading = 0;                 /* is_inside: a string, at the end of the block before: all bits */
     uint32_t *next = w->marks, *last = next + SHAPE_MARKS_MAX - 1, at = 0, length = (uint32_t)source.length;
     *next++ = 0;
-    while (at < length) {
-        struct block b = length - at >= 64 ? whole_block(source.data + at) : last_block(source, length - at);
-        if (!is_plain) {
-            uint64_t inside = bits_parity(b.quotes) ^ is_inside;
-            is_inside = (inside >> 63) != 0 ? UINT64_MAX : 0;
-            misleading |= b.commas & inside;
-            b.commas &= ~inside;
-        }
-        next = put_marks(next, at, b.commas);
+    for (; at < length - length % 64; at += 64) {
+        next = put_marks(next, at, commas_of(whole_block(source.data + at), is_plain, &is_inside, &misleading));
         if (next > last) return 0;
-        at += 64;
     }
+    if (at < length) next = put_marks(next, at, commas_of(last_block(source, length - at), is_plain, &is_inside, &misleading));
+    if (next > last) return 0;
     *next = length;
     if (!is_plain) w->has_commas = misleading != 0;
     return (uint32_t)(next - w->marks) + 1;
@@ -65,9 +68,10 @@ static inline bool is_word(const char *at, size_t length)
 __attribute__((noinline)) static bool step_fits(struct shape_walk *w, struct shape_step *step, const char *at, const char *behind)
 {
     size_t length = (size_t)(behind - at);
-    if (length < step->glue_length + step->tail_length || memcmp(at, step->glue, step->glue_length) != 0) return false;
+    if (length < step->glue_length + step->tail_length || !text_equal_short(text_slice(at, step->glue_length), text_slice(step->glue, step->glue_length)))
+        return false;
     const char *scalar = at + step->glue_length, *tail = behind - step->tail_length;
-    if (memcmp(tail, step->tail, step->tail_length) != 0) return false;
+    if (!text_equal_short(text_slice(tail, step->tail_length), text_slice(step->tail, step->tail_length))) return false;
     bool is_ok = false;
     switch ((enum shape_scalar)step->scalar) {
     case SHAPE_STRING: is_ok = is_plain_string(w, scalar, tail) || scan_is_string(scalar, tail, &w->has_escapes); break;
@@ -85,28 +89,35 @@ static inline bool span_fits_anywhere(const char *at, const char *last, const st
     return at <= last ? span_fits(at, span) : span_fits_behind(last, span, (size_t)(at - last));
 }
 
-/* The marks rise, so each step has bytes of its own, and the last ends where the message does. A function by itself: its first loop
- * needs all registers. */
-__attribute__((noinline)) static bool walk(struct shape_walk *w, struct shape_step *step, uint32_t steps_count)
+/* Any step, anywhere. */
+__attribute__((noinline)) static bool step_fits_anywhere(struct shape_walk *w, struct shape_step *step, const uint32_t *marks)
 {
-    const uint32_t *mark = w->marks;
-    const char *source = w->source.data, *last = source + w->source.length - SHAPE_SPAN, *at = source, *behind;
-    const struct shape_step *end = step + steps_count;
-    for (; step != end && at <= last; step++, at = behind) {
-        behind = source + *++mark;
-        size_t length = (size_t)(behind - at), slot = length % SHAPE_GUESSES;
-        const struct shape_span *span = step->guesses[slot].spans;
-        bool is_known = step->lengths[slot] == length && span_fits(at, span)
-                     && (length <= SHAPE_SPAN || span_fits_anywhere(at + SHAPE_SPAN, last, span + 1));
-        if (!is_known && !step_fits(w, step, at, behind)) return false;
+    const char *at = w->source.data + marks[0], *last = w->source.data + w->source.length - SHAPE_SPAN;
+    size_t length = marks[1] - marks[0];
+    const struct shape_span *span = step->guesses[length % SHAPE_GUESSES].spans;
+    bool is_known = step->lengths[length % SHAPE_GUESSES] == length && span_fits_anywhere(at, last, span)
+                 && (length <= SHAPE_SPAN || span_fits_anywhere(at + SHAPE_SPAN, last, span + 1));
+    return is_known || step_fits(w, step, at, at + length);
+}
+
+/* There is one step less than marks. These rise, so each step has bytes of its own, and the last ends where the message does.
+ * The inner loops call nothing: all stays in registers. */
+__attribute__((always_inline)) static inline bool walk(struct shape_walk *w, struct shape_step *step)
+{
+    for (const uint32_t *mark = w->marks;; mark++, step++) {
+        const char *source = w->source.data;
+        size_t at = mark[0], end = w->source.length, last = end - SHAPE_SPAN;
+        for (; at <= last; at = *++mark, step++) {
+            size_t length = mark[1] - at, slot = length % SHAPE_GUESSES;
+            if (step->lengths[slot] != length || length > SHAPE_SPAN || !span_fits(source + at, step->guesses[slot].spans)) break;
+        }
+        for (; at > last && at < end; at = *++mark, step++) {                  /* shorter than a span */
+            size_t length = mark[1] - at, slot = length % SHAPE_GUESSES;
+            if (step->lengths[slot] != length || !span_fits_behind(source + last, step->guesses[slot].spans, at - last)) break;
+        }
+        if (at == end) return true;
+        if (!step_fits_anywhere(w, step, mark)) return false;
     }
-    for (; step != end; step++, at = behind) {              /* shorter than a span */
-        behind = source + *++mark;
-        size_t length = (size_t)(behind - at), slot = length % SHAPE_GUESSES;
-        bool is_known = step->lengths[slot] == length && span_fits_behind(last, step->guesses[slot].spans, (size_t)(at - last));
-        if (!is_known && !step_fits(w, step, at, behind)) return false;
-    }
-    return true;
 }
 
 /* The message looks like another one than the last, or there are commas in its strings. */
@@ -137,7 +148,7 @@ static bool find(struct shapes *shapes, struct text source, struct scan_event *e
     w->number++;
     if (w->has_commas || hot == NULL) return find_again(shapes, event, values);
     shapes->marks_count = find_marks(w, true);
-    if (hot->steps_count + 1 != shapes->marks_count || !walk(w, hot->steps, hot->steps_count) || !shape_take(hot, w, shapes->values_count, event, values))
+    if (hot->steps_count + 1 != shapes->marks_count || !walk(w, hot->steps) || !shape_take(hot, w, shapes->values_count, event, values))
         return find_again(shapes, event, values);
     shapes->credit += shapes->credit < SHAPES_CREDIT_MAX;
     return true;
