@@ -9,7 +9,6 @@ SSL_CTX *tls_key_context(SSL_psk_use_session_cb_func use, SSL_psk_find_session_c
               SSL_CTX_set_ciphersuites(context, "TLS_AES_128_GCM_SHA256") == 1 && SSL_CTX_set_num_tickets(context, 0) == 1);
     (void)SSL_CTX_set_session_cache_mode(context, SSL_SESS_CACHE_OFF);
     (void)SSL_CTX_set_mode(context, SSL_MODE_RELEASE_BUFFERS);
-    SSL_CTX_set_verify(context, SSL_VERIFY_NONE, NULL);              /* there are no certificates: who has the key is a member */
     SSL_CTX_set_psk_use_session_callback(context, use);
     SSL_CTX_set_psk_find_session_callback(context, find);
     return context;

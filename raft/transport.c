@@ -638,7 +638,8 @@ static void shake(struct connection *c)
 {
     ERR_clear_error();                               /* what HTTPS connections of this thread leave there is taken for an error of this one */
     int rc = SSL_do_handshake(c->tls);
-    if (rc != 1 && SSL_get_error(c->tls, rc) != SSL_ERROR_WANT_READ) {
+    /* Who is dialled may pass over the key and show any certificate instead, which OpenSSL takes: only a session made from the key counts. */
+    if (rc == 1 ? SSL_session_reused(c->tls) != 1 : SSL_get_error(c->tls, rc) != SSL_ERROR_WANT_READ) {
         on_handshake_failed(c);
         return;
     }

@@ -2,8 +2,8 @@
  * the greeting. So a connection has one writer, and its end means one thing.
  *
  * A connection is TLS 1.3 with a pre-shared key (RFC 8446, section 4.2.11), made from the secret of the cluster: who dials proves that he has
- * it with his first message, else he is told nothing; then everything is encrypted, and nothing can be put in, repeated or left out. What is
- * behind that is checked too (message_codec.h), before libraft sees it.
+ * it with his first message, else he is told nothing, and who is dialled with his answer, else he is sent nothing. Then everything is
+ * encrypted, and nothing can be put in, repeated or left out. What is behind that is checked too (message_codec.h), before libraft sees it.
  *
  * Large snapshots go in parts between the other messages: they hold up no heartbeat. */
 #pragma once

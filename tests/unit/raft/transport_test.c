@@ -2,6 +2,7 @@
 #include <arpa/inet.h>
 #include <errno.h>
 #include <openssl/err.h>
+#include <openssl/ssl.h>
 #include <poll.h>
 #include <pthread.h>
 #include <stdlib.h>
@@ -11,6 +12,7 @@
 #include "common/base/mem.h"
 #include "raft/message_codec.h"
 #include "raft/transport.h"
+#include "tests/unit/common/net/identity.h"
 #include "tests/unit/loop_until.h"
 #include "tests/unit/test.h"
 
@@ -384,6 +386,57 @@ TEST(strangers_are_closed_and_harm_nobody)
     pair_free(pair);
 }
 
+static int listen_at(char address[32])
+{
+    struct sockaddr_in at = { .sin_family = AF_INET, .sin_port = htons(test_port()) };
+    int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    INVARIANT(inet_pton(AF_INET, "127.0.0.1", &at.sin_addr) == 1 && bind(fd, (struct sockaddr *)&at, sizeof at) == 0 && listen(fd, 8) == 0);
+    (void)snprintf(address, 32, "127.0.0.1:%u", ntohs(at.sin_port));
+    return fd;
+}
+
+/* Has no secret: it passes over the key that is offered, shows a certificate of its own, and says that it is coordinator 2. */
+static void *impostor_run(void *arg)
+{
+    static const uint32_t answer[] = { 8, 4, 2, 0 };         /* length, FRAME_ANSWER, id */
+    struct identity identity;
+    identity_make(&identity);
+    SSL_CTX *context = SSL_CTX_new(TLS_server_method());
+    INVARIANT(SSL_CTX_use_certificate_chain_file(context, identity.cert) == 1 && SSL_CTX_use_PrivateKey_file(context, identity.key, SSL_FILETYPE_PEM) == 1);
+    identity_free(&identity);
+    for (int client; (client = accept(*(const int *)arg, NULL, NULL)) >= 0; (void)close(client)) {
+        char bytes[256];
+        SSL *tls = SSL_new(context);
+        bool is_believed = SSL_set_fd(tls, client) == 1 && SSL_accept(tls) == 1 && SSL_write(tls, answer, sizeof answer) > 0;
+        while (is_believed && SSL_read(tls, bytes, sizeof bytes) > 0) continue;
+        SSL_free(tls);
+    }
+    SSL_CTX_free(context);
+    return NULL;
+}
+
+static bool has_judged(void *arg)
+{
+    return has_refusal(arg) || ((struct end *)arg)->links > 0;
+}
+
+TEST(who_listens_at_the_address_of_a_member_without_the_secret_is_sent_nothing)
+{
+    struct pair *pair = mem_zalloc(sizeof *pair);
+    pthread_t thread;
+    int listener = listen_at(pair->b.address);
+    CHECK(uv_loop_init(&pair->loop) == 0 && pthread_create(&thread, NULL, impostor_run, &listener) == 0);
+    pair->b.is_closed = true;
+    end_open(&pair->a, &pair->loop, 1, &key_a);
+    transport_add_peer(pair->a.transport, 2, pair->b.address);
+    CHECK(loop_until(&pair->loop, has_judged, &pair->a, TEST_PATIENCE_MS));
+    CHECK_INT(pair->a.links, 0);
+    (void)shutdown(listener, SHUT_RDWR);
+    pair_free(pair);
+    CHECK_INT(pthread_join(thread, NULL), 0);
+    (void)close(listener);
+}
+
 /* ---- somebody on the way ---- */
 
 struct relay {                           /* passes on what comes, but for one byte of each connection and direction */
@@ -422,17 +475,14 @@ static void *relay_run(void *arg)
 TEST(a_changed_byte_ends_the_connection_and_nothing_else)
 {
     struct pair *pair = mem_zalloc(sizeof *pair);
-    struct relay relay = { .listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0), .to = &pair->b };
-    struct sockaddr_in at = { .sin_family = AF_INET, .sin_port = htons(test_port()) };
     char address[32];
+    struct relay relay = { .listener = listen_at(address), .to = &pair->b };
     pthread_t thread;
     struct sent sent;
     CHECK_INT(uv_loop_init(&pair->loop), 0);
     end_open(&pair->a, &pair->loop, 1, &key_a);
     end_open(&pair->b, &pair->loop, 2, &key_a);
-    CHECK(inet_pton(AF_INET, "127.0.0.1", &at.sin_addr) == 1 && bind(relay.listener, (struct sockaddr *)&at, sizeof at) == 0);
-    CHECK(listen(relay.listener, 8) == 0 && pthread_create(&thread, NULL, relay_run, &relay) == 0);
-    (void)snprintf(address, sizeof address, "127.0.0.1:%u", ntohs(at.sin_port));
+    CHECK_INT(pthread_create(&thread, NULL, relay_run, &relay), 0);
     transport_add_peer(pair->b.transport, 1, "");
     transport_add_peer(pair->a.transport, 2, address);
     while (!is_linked(pair)) {                               /* in the end each knows the other's own address */
