@@ -4,12 +4,14 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #include "common/base/bytes.h"
 #include "common/base/err.h"
+#include "common/base/mem.h"
 
 static int folder_of(void *self)
 {
@@ -143,6 +145,34 @@ int disk_set_aside(const struct disk *disk, const char *name, const char *what, 
     (void)snprintf(aside, sizeof aside, "bad-%s", name);
     int rc = disk->rename(disk->self, name, aside);
     return rc == 0 ? 0 : disk_error(complaint, "rename", name, rc);
+}
+
+struct search {
+    const char *prefix;
+    struct disk_numbers *found;
+};
+
+static void on_name(void *arg, const char *name)
+{
+    const struct search *search = arg;
+    struct disk_numbers *found = search->found;
+    uint64_t number;
+    if (!text_starts_with(text_of(name), search->prefix) || text_parse_u64(text_of(name + strlen(search->prefix)), UINT64_MAX / 2, &number) != 0) return;
+    found->items = mem_realloc_array(found->items, found->count + 1, sizeof *found->items);
+    size_t at = found->count++;
+    for (; at > 0 && found->items[at - 1] > number; at--) found->items[at] = found->items[at - 1];
+    found->items[at] = number;
+}
+
+int disk_numbers_find(const struct disk *disk, const char *prefix, struct disk_numbers *out, struct text_builder *why)
+{
+    int rc = disk->each(disk->self, on_name, &(struct search){ prefix, out });
+    return rc == 0 ? 0 : disk_error(why, "list", "the folder of the log", rc);
+}
+
+void disk_numbers_free(struct disk_numbers *numbers)
+{
+    free(numbers->items);
 }
 
 int disk_read_file(const struct disk *disk, const char *name, struct bytes_buffer *out)

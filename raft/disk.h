@@ -37,6 +37,15 @@ int disk_error(struct text_builder *why, const char *what, const char *name, int
 void disk_complain(struct text_builder *complaint, const char *name, const char *what);
 /* A file that does not count is kept as bad-NAME, and complained of. */
 MUST_CHECK int disk_set_aside(const struct disk *disk, const char *name, const char *what, struct text_builder *complaint);
+
+struct disk_numbers {
+    uint64_t *items;                     /* ascending */
+    size_t count;
+};
+/* Of the files that are called PREFIX and a number. ERR_IO with a sentence. */
+MUST_CHECK int disk_numbers_find(const struct disk *disk, const char *prefix, struct disk_numbers *out, struct text_builder *why);
+void disk_numbers_free(struct disk_numbers *numbers);
+
 /* All of a file; caller owns *out. -errno. */
 struct bytes_buffer;
 MUST_CHECK int disk_read_file(const struct disk *disk, const char *name, struct bytes_buffer *out);

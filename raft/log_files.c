@@ -199,11 +199,6 @@ struct found {                           /* a file `log-N` */
     bool is_sound;
 };
 
-struct found_list {
-    struct found *items;
-    size_t count;
-};
-
 void log_content_cut(struct log_content *c, uint64_t from_index)
 {
     while (c->count > 0 && c->before.index + c->count >= from_index) raft_free(c->entries[--c->count].buf.base);
@@ -273,15 +268,6 @@ static size_t read_records(struct bytes file, const char *name, const struct hea
     return is_damaged ? file.length : at;
 }
 
-static void on_name(void *arg, const char *name)
-{
-    struct found_list *list = arg;
-    uint64_t number;
-    if (strncmp(name, PREFIX, strlen(PREFIX)) != 0 || text_parse_u64(text_of(name + strlen(PREFIX)), UINT64_MAX / 2, &number) != 0) return;
-    list->items = mem_realloc_array(list->items, list->count + 1, sizeof *list->items);
-    list->items[list->count++] = (struct found){ .number = number };
-}
-
 /* Whose header is bad comes where its name puts it: names mostly follow the order. */
 static int by_sequence(const void *a, const void *b)
 {
@@ -308,26 +294,22 @@ static int look_at(const struct log_files *f, struct found *found, const char *n
     return rc;
 }
 
-/* Files made ahead, and one whose first batch was cut off before anything of it was there, go. */
-static int find_files(struct log_files *f, struct found_list *list, struct text_builder *why)
+/* Files made ahead, and one whose first batch was cut off before anything of it was there, go. `list` has room for all `numbers`; *count stay. */
+static int sort_files(struct log_files *f, const struct disk_numbers *numbers, struct found *list, size_t *count, struct text_builder *why)
 {
-    size_t kept = 0;
-    int rc = f->disk->each(f->disk->self, on_name, list);
-    if (rc != 0) return disk_error(why, "list", "the log", rc);
-    for (size_t i = 0; i < list->count; i++) {
-        struct found found = list->items[i];
+    for (size_t i = 0; i < numbers->count; i++) {
+        struct found found = { .number = numbers->items[i] };
         char name[NAME_BYTES];
         bool is_unused = false;
         name_of(name, found.number);
-        rc = look_at(f, &found, name, &is_unused);
+        int rc = look_at(f, &found, name, &is_unused);
         if (rc == 0 && is_unused) rc = f->disk->remove(f->disk->self, name);
         if (rc != 0) return disk_error(why, "read", name, rc);
-        if (found.number >= f->next_number) f->next_number = found.number + 1;
+        f->next_number = found.number + 1;
         if (found.is_sound && found.header.sequence >= f->sequence) f->sequence = found.header.sequence + 1;
-        if (!is_unused) list->items[kept++] = found;
+        if (!is_unused) list[(*count)++] = found;
     }
-    list->count = kept;
-    if (kept > 1) qsort(list->items, kept, sizeof *list->items, by_sequence);
+    qsort(list, *count, sizeof *list, by_sequence);
     return 0;
 }
 
@@ -342,7 +324,7 @@ static int give_back(const struct log_files *f, const char *name, size_t used, s
 static int read_file(struct log_files *f, const struct found *found, uint64_t snapshot_index, struct log_content *out, struct log_position *proven,
                      struct text_builder *complaint)
 {
-    struct bytes_buffer content = { 0 };
+    OWNED(bytes_buffer) content = { 0 };
     char name[NAME_BYTES];
     name_of(name, found->number);
     int rc = disk_read_file(f->disk, name, &content);
@@ -355,17 +337,26 @@ static int read_file(struct log_files *f, const struct found *found, uint64_t sn
         if (used < content.length) rc = give_back(f, name, used, complaint);
         add_segment(f, (struct log_segment){ .number = found->number, .before = found->header.before });
     }
-    bytes_buffer_free(&content);
     return rc;
 }
 
 int log_files_read(struct log_files *f, uint64_t snapshot_index, struct log_content *out, struct log_position *proven, struct text_builder *complaint)
 {
-    struct found_list list = { 0 };
-    int rc = find_files(f, &list, complaint);
-    for (size_t i = 0; rc == 0 && i < list.count; i++) rc = read_file(f, &list.items[i], snapshot_index, out, proven, complaint);
-    free(list.items);
+    OWNED(disk_numbers) numbers = { 0 };
+    size_t count = 0;
+    int rc = disk_numbers_find(f->disk, PREFIX, &numbers, complaint);
+    struct found *list = mem_zalloc_array(numbers.count + 1, sizeof *list);
+    if (rc == 0) rc = sort_files(f, &numbers, list, &count, complaint);
+    for (size_t i = 0; rc == 0 && i < count; i++) rc = read_file(f, &list[i], snapshot_index, out, proven, complaint);
+    free(list);
     return rc;
+}
+
+void log_files_say_missing(const struct log_files *f, bool is_in_front, struct text_builder *complaint)
+{
+    char name[NAME_BYTES] = "the snapshot";
+    if (f->segments_count > 0) name_of(name, f->segments[is_in_front ? 0 : f->segments_count - 1].number);
+    text_append_format(complaint, "what came %s %s is missing", is_in_front ? "before" : "behind", name);
 }
 
 /* ---- reading again ---- */
@@ -380,7 +371,7 @@ uint64_t log_files_next_closed(const struct log_files *f, uint64_t number)
 
 void log_files_check(const struct disk *disk, uint64_t node, uint64_t number, struct text_builder *damage)
 {
-    struct bytes_buffer content = { 0 };
+    OWNED(bytes_buffer) content = { 0 };
     struct header header;
     struct record record;
     char name[NAME_BYTES], what[48];
@@ -395,5 +386,4 @@ void log_files_check(const struct disk *disk, uint64_t node, uint64_t number, st
     (void)snprintf(what, sizeof what, "is damaged at byte %zu", at);
     if (rc != 0 && rc != -ENOENT) (void)disk_error(damage, "read", name, rc);
     if (rc == 0 && (at == 0 || at < file.length)) disk_complain(damage, name, what);
-    bytes_buffer_free(&content);
 }

@@ -58,6 +58,8 @@ void log_files_free(struct log_files *files);
  * *complaint gets what is wrong with which file, and *proven is raised to what must have been there. ERR_IO with a sentence in *complaint. */
 MUST_CHECK int log_files_read(struct log_files *files, uint64_t snapshot_index, struct log_content *out, struct log_position *proven,
                               struct text_builder *complaint);
+/* Where entries are missing and no damage was seen, because a file was cut, zeroed or deleted: names the first file that was read, or the last. */
+void log_files_say_missing(const struct log_files *files, bool is_in_front, struct text_builder *complaint);
 struct log_position log_content_at(const struct log_content *content, uint64_t index);       /* term 0: not in it */
 void log_content_cut(struct log_content *content, uint64_t from_index);
 

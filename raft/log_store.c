@@ -108,12 +108,14 @@ int log_store_load(struct log_store *s, struct log_loaded *out, struct text_buil
         snapshot_files_free(out->snapshot);
         return rc;
     }
+    bool has_gap = content.before.index > snapshot.index;
     align(s, &content, snapshot);
     for (size_t i = 0; i <= content.count; i++) {
         s->last = log_content_at(&content, content.before.index + i);
         if (s->last.index > 0) add_run(s, s->last);
     }
     s->next_index = s->last.index + 1;
+    if (log_store_is_behind(s) && s->complaint.length == 0) log_files_say_missing(&s->log, has_gap, &s->complaint);
     if (s->last.term > s->vote.vote.term) {          /* so its vote of that term counts as given */
         disk_complain(&s->complaint, "vote", "is older than the log");
         rc = vote_file_set(&s->vote, s->last.term, s->vote.vote.node, why);
@@ -131,7 +133,7 @@ int log_store_load(struct log_store *s, struct log_loaded *out, struct text_buil
 void log_store_explain(const struct log_store *s, struct text_builder *out)
 {
     text_append_format(out, "the log ends at %" PRIu64 ".%" PRIu64 ", but %" PRIu64 ".%" PRIu64 " was acknowledged (%s)", s->last.term, s->last.index,
-                       s->acknowledged.term, s->acknowledged.index, s->complaint.length == 0 ? "the rest is missing" : text_builder_cstr(&s->complaint));
+                       s->acknowledged.term, s->acknowledged.index, text_builder_cstr(&s->complaint));
 }
 
 /* The term comes last: without it the store counts as unused, and is begun anew. */

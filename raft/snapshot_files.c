@@ -3,12 +3,10 @@
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "common/base/bytes.h"
 #include "common/base/err.h"
-#include "common/base/mem.h"
 #include "raft/message_codec.h"
 
 #define PREFIX "snap-"
@@ -50,7 +48,7 @@ static int write_pieces(const struct disk *disk, int file, const struct header *
 
 int snapshot_files_write(const struct disk *disk, const struct raft_snapshot *snapshot, struct text_builder *why)
 {
-    struct bytes_buffer configuration = { 0 };
+    OWNED(bytes_buffer) configuration = { 0 };
     char name[NAME_BYTES];
     name_of(name, snapshot->index);
     configuration_encode(&configuration, &snapshot->configuration);
@@ -69,40 +67,12 @@ int snapshot_files_write(const struct disk *disk, const struct raft_snapshot *sn
     }
     if (rc == 0) rc = disk->rename(disk->self, ASIDE, name);
     if (rc == 0) rc = disk->sync_names(disk->self);
-    bytes_buffer_free(&configuration);
     if (rc == 0) return 0;
     (void)disk->remove(disk->self, ASIDE);           /* the disk may be full */
     return disk_error(why, "write", name, rc);
 }
 
 /* ---- reading ---- */
-
-struct indexes {                         /* of all snapshots, newest first */
-    uint64_t *items;
-    size_t count;
-};
-
-static void on_name(void *arg, const char *name)
-{
-    struct indexes *all = arg;
-    uint64_t index;
-    if (strncmp(name, PREFIX, strlen(PREFIX)) != 0 || text_parse_u64(text_of(name + strlen(PREFIX)), UINT64_MAX / 2, &index) != 0) return;
-    all->items = mem_realloc_array(all->items, all->count + 1, sizeof *all->items);
-    all->items[all->count++] = index;
-}
-
-static int newest_first(const void *a, const void *b)
-{
-    return *(const uint64_t *)a > *(const uint64_t *)b ? -1 : 1;
-}
-
-static int find(const struct disk *disk, struct indexes *out, struct text_builder *why)
-{
-    int rc = disk->each(disk->self, on_name, out);
-    if (rc != 0) return disk_error(why, "list", "snapshots", rc);
-    if (out->count > 1) qsort(out->items, out->count, sizeof *out->items, newest_first);
-    return 0;
-}
 
 void snapshot_files_free(struct raft_snapshot *snapshot)
 {
@@ -135,54 +105,47 @@ static struct raft_snapshot *decode(struct bytes in)
 
 static int read_one(const struct disk *disk, uint64_t index, struct raft_snapshot **out, struct text_builder *complaint)
 {
-    struct bytes_buffer content = { 0 };
+    OWNED(bytes_buffer) content = { 0 };
     char name[NAME_BYTES];
     name_of(name, index);
     int rc = disk_read_file(disk, name, &content);
-    if (rc == 0) *out = decode(bytes_buffer_view(&content));
-    bytes_buffer_free(&content);
-    if (rc == -ENOENT || complaint == NULL) return 0;            /* a newer one has replaced it meanwhile */
+    if (rc == -ENOENT) return 0;                     /* a newer one has replaced it meanwhile */
     if (rc != 0) return disk_error(complaint, "read", name, rc);
-    if (*out != NULL) return 0;
-    return disk_set_aside(disk, name, "is damaged", complaint);
+    *out = decode(bytes_buffer_view(&content));
+    return *out != NULL ? 0 : disk_set_aside(disk, name, "is damaged", complaint);
 }
 
 int snapshot_files_read(const struct disk *disk, struct raft_snapshot **out, struct text_builder *complaint)
 {
-    struct indexes all = { 0 };
-    struct text_builder ignored = { 0 };
+    OWNED(disk_numbers) all = { 0 };
     *out = NULL;
-    int rc = find(disk, &all, complaint == NULL ? &ignored : complaint);
-    for (size_t i = 0; rc == 0 && *out == NULL && i < all.count; i++) rc = read_one(disk, all.items[i], out, complaint);
-    free(all.items);
-    text_builder_free(&ignored);
+    int rc = disk_numbers_find(disk, PREFIX, &all, complaint);
+    for (size_t i = all.count; rc == 0 && *out == NULL && i > 0; i--) rc = read_one(disk, all.items[i - 1], out, complaint);
     return rc;
 }
 
 void snapshot_files_check(const struct disk *disk, struct text_builder *damage)
 {
-    struct indexes all = { 0 };
-    int rc = find(disk, &all, damage);
+    OWNED(disk_numbers) all = { 0 };
+    int rc = disk_numbers_find(disk, PREFIX, &all, damage);
     for (size_t i = 0; rc == 0 && i < all.count; i++) {
         struct raft_snapshot *snapshot = NULL;
         rc = read_one(disk, all.items[i], &snapshot, damage);
         snapshot_files_free(snapshot);
     }
-    free(all.items);
 }
 
 int snapshot_files_prune(const struct disk *disk, unsigned kept, uint64_t *oldest, struct text_builder *why)
 {
-    struct indexes all = { 0 };
-    int rc = find(disk, &all, why);
-    *oldest = 0;
-    for (size_t i = 0; rc == 0 && i < all.count; i++) {
+    OWNED(disk_numbers) all = { 0 };
+    int rc = disk_numbers_find(disk, PREFIX, &all, why);
+    size_t gone = all.count > kept ? all.count - kept : 0;
+    *oldest = gone < all.count ? all.items[gone] : 0;
+    for (size_t i = 0; rc == 0 && i < gone; i++) {
         char name[NAME_BYTES];
         name_of(name, all.items[i]);
-        if (i < kept) *oldest = all.items[i];
-        else if ((rc = disk->remove(disk->self, name)) == -ENOENT) rc = 0;           /* damaged, and set aside meanwhile */
-        else if (rc != 0) rc = disk_error(why, "remove", name, rc);
+        int removed = disk->remove(disk->self, name);
+        if (removed != 0 && removed != -ENOENT) rc = disk_error(why, "remove", name, removed);       /* ENOENT: damaged, and set aside meanwhile */
     }
-    free(all.items);
     return rc;
 }

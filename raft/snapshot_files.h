@@ -9,8 +9,8 @@
 
 /* On disk when it returns. ERR_IO. */
 MUST_CHECK int snapshot_files_write(const struct disk *disk, const struct raft_snapshot *snapshot, struct text_builder *why);
-/* The newest sound one, as libraft wants it, its one buffer included; NULL: there is none. What is damaged is named in *complaint, if not NULL,
- * and set aside. ERR_IO. */
+/* The newest sound one, as libraft wants it, its one buffer included; NULL: there is none. What is damaged is named in *complaint and set
+ * aside. ERR_IO. */
 MUST_CHECK int snapshot_files_read(const struct disk *disk, struct raft_snapshot **out, struct text_builder *complaint);
 /* Reads all of them once more: the same for each that is damaged. */
 void snapshot_files_check(const struct disk *disk, struct text_builder *damage);

@@ -1,12 +1,15 @@
 #include "raft/vote_file.h"
 
 #include <errno.h>
+#include <inttypes.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "common/base/bytes.h"
 #include "common/base/err.h"
 
 #define NAME "vote"
+#define STAMP "stamp-"
 #define PAGE_BYTES 4096u
 #define VOTE_PAGE 0u
 #define MARK_PAGE 2u
@@ -49,6 +52,16 @@ static int write_page(struct vote_file *f, unsigned page, const void *record, si
     return rc == 0 ? 0 : disk_error(why, "write", NAME, rc);
 }
 
+static int renew_stamp(struct vote_file *f, struct text_builder *why)
+{
+    char old[32], name[32];
+    (void)snprintf(old, sizeof old, STAMP "%" PRIu64, f->stamp);
+    (void)snprintf(name, sizeof name, STAMP "%" PRIu64, ++f->stamp);
+    int rc = f->disk->rename(f->disk->self, old, name);
+    if (rc == -ENOENT && (rc = f->disk->open(f->disk->self, name, true)) >= 0) f->disk->close(f->disk->self, rc);
+    return rc >= 0 ? 0 : disk_error(why, "make", name, rc);
+}
+
 int vote_file_set(struct vote_file *f, uint64_t term, uint64_t vote, struct text_builder *why)
 {
     f->vote.sequence++;
@@ -57,6 +70,7 @@ int vote_file_set(struct vote_file *f, uint64_t term, uint64_t vote, struct text
     f->vote.checksum = checksum(&f->vote, sizeof f->vote);
     int rc = write_page(f, VOTE_PAGE, &f->vote, sizeof f->vote, why);
     if (rc == 0) rc = write_page(f, VOTE_PAGE + 1, &f->vote, sizeof f->vote, why);
+    if (rc == 0) rc = renew_stamp(f, why);
     if (rc != 0) return rc;
     rc = f->disk->sync(f->disk->self, f->file);
     return rc == 0 ? 0 : disk_error(why, "sync", NAME, rc);
@@ -73,7 +87,9 @@ static int write_mark(struct vote_file *f, struct log_position at, struct text_b
 
 int vote_file_raise_mark(struct vote_file *f, struct log_position at, struct text_builder *why)
 {
-    return log_position_is_before(f->mark.at, at) ? write_mark(f, at, why) : 0;
+    if (!log_position_is_before(f->mark.at, at)) return 0;
+    int rc = f->is_mark_synced ? renew_stamp(f, why) : 0;
+    return rc == 0 ? write_mark(f, at, why) : rc;
 }
 
 int vote_file_sync_mark(const struct vote_file *f)
@@ -96,20 +112,26 @@ int vote_file_make(struct vote_file *f, const struct disk *disk, uint64_t node, 
     return rc;
 }
 
-static int check_owner(const struct vote_file *f, uint64_t node, bool takes_copy, struct text_builder *why)
+static int check_owner(struct vote_file *f, uint64_t node, struct text_builder *why)
 {
+    OWNED(disk_numbers) stamps = { 0 };
     uint64_t here[2] = { 0 };
     int rc = f->disk->identify(f->disk->self, f->file, here);
     if (rc != 0) return disk_error(why, "look at", NAME, rc);
-    if (takes_copy) return 0;
     if (f->vote.node != node) {
-        text_append_format(why, "the log belongs to node %llu, this is node %llu", (unsigned long long)f->vote.node, (unsigned long long)node);
+        text_append_format(why, "the log belongs to node %" PRIu64 ", this is node %" PRIu64, f->vote.node, node);
         return ERR_CONFLICT;
     }
-    if (memcmp(here, f->vote.file, sizeof here) == 0) return 0;
-    text_append_cstr(why, "the log is a copy, which does not know what this node has promised since it was made (moving the folder within one file system "
-                          "is fine, copying it back is not): empty it, and it joins the group anew; if the others are gone, 'perun coordinator recover'");
-    return ERR_CONFLICT;
+    rc = disk_numbers_find(f->disk, STAMP, &stamps, why);
+    if (rc != 0) return rc;
+    if (memcmp(here, f->vote.file, sizeof here) != 0 || stamps.count > 1) {
+        text_append_cstr(why, "the file " NAME " is a copy, which does not know what this node has promised since it was made (moving the folder within one "
+                              "file system is fine, copying it back is not): empty the folder, and it joins the group anew; if the others are gone, "
+                              "'perun coordinator recover'");
+        return ERR_CONFLICT;
+    }
+    f->stamp = stamps.count == 0 ? 0 : stamps.items[0];
+    return renew_stamp(f, why);
 }
 
 int vote_file_open(struct vote_file *f, const struct disk *disk, uint64_t node, bool takes_copy, struct text_builder *why)
@@ -121,7 +143,7 @@ int vote_file_open(struct vote_file *f, const struct disk *disk, uint64_t node, 
     f->is_open = true;
     int rc = ERR_CORRUPT;
     if (read_pages(f, VOTE_PAGE, VOTE_MAGIC, &f->vote, sizeof f->vote) && read_pages(f, MARK_PAGE, MARK_MAGIC, &f->mark, sizeof f->mark))
-        rc = check_owner(f, node, takes_copy, why);
+        rc = takes_copy ? 0 : check_owner(f, node, why);
     else
         text_append_cstr(why, "the file " NAME " is damaged: what this node has promised cannot be known");
     if (rc != 0) vote_file_close(f);

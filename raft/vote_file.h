@@ -3,6 +3,10 @@
  *  - page 0 and 1: {who, term, vote}, both written at each change: the older of two would make a node vote twice;
  *  - page 2 and 3: the mark, in turns; written before an entry is acknowledged, synced a little later. After the death of the process it
  *    is exact, after a power cut it may be older: then a damaged end of the log may pass for a write that was cut off.
+ *
+ * An older copy has forgotten promises, and is refused. Put in the place of the file it has another inode or time of birth. Written over the file
+ * (cp) it has not; but beside it lies the empty file `stamp-N`, which gets the next name at each start, each vote, and the first mark after each
+ * sync. The copy brings its own, and then there are two. A disk that is set back as a whole shows nothing.
  * One thread at a time, but for vote_file_sync_mark. */
 #pragma once
 
@@ -41,6 +45,7 @@ struct vote_file {                       /* zeroed is closed */
     int file;
     bool is_open;
     bool is_mark_synced;
+    uint64_t stamp;
     struct vote_record vote;
     struct mark_record mark;
 };

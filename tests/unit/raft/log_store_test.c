@@ -293,6 +293,33 @@ TEST(whatever_is_damaged_is_noticed_or_does_not_matter)
     for (uint64_t seed = 1; seed <= test_setting("STORE_SEEDS", TEST_MANY(6, 1)); seed++) check_damage(seed, TEST_MANY(3, 17));
 }
 
+TEST(a_copy_that_was_made_while_the_store_was_open_and_is_written_over_it_is_refused)
+{
+    struct fake_disk *disk = mem_alloc(sizeof *disk), *older = mem_alloc(sizeof *older);
+    struct vote_file votes;
+    OWNED(text_builder) why = { 0 };
+    for (unsigned promise = 0; promise < 3; promise++) {
+        fake_disk_init(disk);
+        CHECK_INT(vote_file_make(&votes, &disk->disk, 1, &why), 0);
+        votes.is_mark_synced = true;
+        fake_disk_copy(older, disk);
+        if (promise == 1) CHECK_INT(vote_file_set(&votes, 2, 3, &why), 0);
+        if (promise == 2) CHECK_INT(vote_file_raise_mark(&votes, (struct log_position){ 1, 1 }, &why), 0);
+        vote_file_close(&votes);
+        const struct fake_file *from;
+        for (unsigned n = 0; (from = fake_disk_find(older, "", n)) != NULL; n++) {
+            int file = disk->disk.open(disk, from->name, fake_disk_find(disk, from->name, 0) == NULL);
+            CHECK_INT(disk->disk.write(disk, file, from->data, from->length, 0), 0);
+        }
+        CHECK_INT(vote_file_open(&votes, &disk->disk, 1, false, &why), promise == 0 ? 0 : ERR_CONFLICT);         /* 0: it has forgotten nothing */
+        vote_file_close(&votes);
+        fake_disk_free(older);
+        fake_disk_free(disk);
+    }
+    free(older);
+    free(disk);
+}
+
 TEST(a_copy_of_the_store_is_refused)
 {
     struct session *s = mem_zalloc(sizeof *s), *copy = mem_zalloc(sizeof *copy);

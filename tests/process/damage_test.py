@@ -1,0 +1,95 @@
+"""Twenty writes are on two disks of three, and one of these is damaged. It comes back together with the coordinator that never had them: they are
+a majority, and must not be one."""
+import shutil
+
+import pytest
+
+from tests.harness.cluster import Cluster
+from tests.harness.process import wait_until
+from tests.process.members_test import names, write
+
+WRITTEN = {f"n{number}" for number in range(20)}
+
+
+def newest_log(folder):
+    return next(path for path in sorted(folder.glob("raft/log-*"), reverse=True) if b'"n19"' in path.read_bytes())
+
+
+def change(path, how):
+    path.write_bytes(how(path.read_bytes()))
+
+
+def one_bit(folder, _):
+    change(newest_log(folder), lambda data: data.replace(b'"n5"', b'"n4"', 1))
+
+
+def cut(folder, _):
+    change(newest_log(folder), lambda data: data[:data.index(b'"n5"')])
+
+
+def zeroed(folder, _):
+    change(newest_log(folder), lambda data: bytes(len(data)))
+
+
+def deleted(folder, _):
+    newest_log(folder).unlink()
+
+
+def garbage_behind(folder, _):
+    change(newest_log(folder), lambda data: data.rstrip(b"\0") + bytes(64) + b"garbage" * 100)
+
+
+def older_file_missing(folder, _):
+    min(folder.glob("raft/log-*")).unlink()
+
+
+def vote_changed(folder, _):
+    change(folder / "raft/vote", lambda data: bytes(byte ^ (at in (48, 4096 + 48)) for at, byte in enumerate(data)))
+
+
+def emptied(folder, _):
+    shutil.rmtree(folder)
+
+
+def older_copy_instead(folder, older):
+    shutil.rmtree(folder)
+    shutil.copytree(older, folder)
+
+
+def older_copy_over_it(folder, older):
+    shutil.copytree(older, folder, dirs_exist_ok=True)       # as cp -a does: the files stay the same ones
+
+
+FOLLOWS, ENDS = "votes=false", "start_failed"
+DAMAGES = [(one_bit, FOLLOWS, "log-0"), (cut, FOLLOWS, "log-0"), (zeroed, FOLLOWS, "log-0"), (deleted, FOLLOWS, "log-0"),
+           (older_file_missing, FOLLOWS, "before log-0"), (garbage_behind, None, None), (emptied, None, None), (vote_changed, ENDS, "the file vote"),
+           (older_copy_instead, ENDS, "is a copy"), (older_copy_over_it, ENDS, "is a copy")]
+
+
+@pytest.mark.parametrize("damage, outcome, words", DAMAGES, ids=[row[0].__name__ for row in DAMAGES])
+def test_nothing_acknowledged_is_lost(damage, outcome, words):
+    with Cluster(coordinators=3, workers=0, broker=False) as cluster:
+        hurt, sound, away = cluster.coordinators
+        older = cluster.folder / "older"
+        wait_until(lambda: len({c.raft()["last_applied"]["index"] for c in cluster.coordinators}) == 1, 30, "all to know that all vote")
+        hurt.kill()
+        shutil.copytree(hurt.data_dir, older)
+        away.kill()
+        hurt.start()
+        for number in range(len(WRITTEN)):
+            write(cluster, f"n{number}")
+        hurt.kill()
+        sound.kill()
+        damage(hurt.data_dir, older)
+        away.start()
+        hurt.start(wait=False)
+        if outcome:
+            said = wait_until(lambda: [line for line in hurt.process.lines if outcome in line], 30, f"a line with {outcome}")
+            assert len(said) == 1 and words in said[0], said
+        if outcome == ENDS:
+            assert "empty" in said[0] and hurt.process.wait() == 1
+            shutil.rmtree(hurt.data_dir)
+            hurt.start(wait=False)
+        sound.start()
+        for coordinator in cluster.coordinators:
+            wait_until(lambda c=coordinator: names(c) == WRITTEN, 60, f"all writes on {coordinator.name}")
