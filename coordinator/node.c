@@ -72,15 +72,15 @@ static void on_fatal(void *self, const char *what)
 /* ---- something changed ---- */
 static void follow_leadership(struct node *node)
 {
-    struct backend_status status;
+    struct replog_status status;
     node->backend.status(node, &status);
-    if (status.role == BACKEND_LEADER && node->leader_term != status.term) {
+    if (status.role == REPLOG_LEADER && node->leader_term != status.term) {
         node->leader_term = status.term;
         liveness_reset(&node->liveness, clock_monotonic_ms());
     }
     if (status.leader_id != node->known_leader) {
         node->known_leader = status.leader_id;
-        node->leaderless_since_ms = status.leader_id == 0 ? clock_wall_ms() : 0;
+        node->backend.leaderless_since_ms = status.leader_id == 0 ? clock_wall_ms() : 0;
         node->is_standstill_said = false;
         log_event(EVENT_LEADER_CHANGED, "leader=%u term=%" PRIu64, status.leader_id, status.term);
     }
@@ -171,7 +171,8 @@ static void on_apply_seen(void *self, double seconds)
 /* An election takes less; who waited for a leader so long is refused. */
 static void say_standstill(struct node *node)
 {
-    if (node->is_standstill_said || node->leaderless_since_ms == 0 || clock_wall_ms() < node->leaderless_since_ms + LIMIT_LEADER_WAIT_MS) return;
+    uint64_t since_ms = node->backend.leaderless_since_ms;
+    if (node->is_standstill_said || since_ms == 0 || clock_wall_ms() < since_ms + LIMIT_LEADER_WAIT_MS) return;
     node->is_standstill_said = true;
     log_event(EVENT_LEADER_MISSING, "remedy=%s", log_quote("start coordinators until more than half of them run"));
 }
@@ -243,10 +244,10 @@ static void begin_last_call(void *arg, int status, uint64_t index, int result)
 
 static bool can_hand_over(struct node *node)
 {
-    struct backend_status status;
-    struct backend_peer peers[LIMIT_RAFT_NODES_MAX];
+    struct replog_status status;
+    struct replog_peer_status peers[LIMIT_RAFT_NODES_MAX];
     node->backend.status(node, &status);
-    size_t count = status.role == BACKEND_LEADER ? node->backend.peers(node, peers, ARRAY_COUNT(peers)) : 0;
+    size_t count = status.role == REPLOG_LEADER ? node->backend.peers(node, peers, ARRAY_COUNT(peers)) : 0;
     for (size_t i = 0; i < count; i++)
         if (peers[i].is_voter && peers[i].is_reachable) return true;
     return false;
@@ -317,6 +318,7 @@ static int open_log(struct node *node, struct text_builder *why)
         .keys_count = node->config.secret.count, .directory = o->ephemeral ? NULL : o->data_dir, .heartbeat_ms = (uint32_t)o->raft_heartbeat_ms,
         .election_ms = (uint32_t)o->raft_election_ms, .seed = rng_next(&node->rng),
         .machine = { .self = node, .apply = on_apply, .snapshot = on_snapshot, .restore = on_restore },
+        .observer = { .self = node, .on_fsync = on_fsync_seen, .on_commit = on_commit_seen, .on_apply = on_apply_seen },
         .on_change = on_log_change, .on_applied = on_log_change, .on_peer_gone = on_peer_gone, .on_fatal = on_fatal }, why);
 }
 
@@ -375,11 +377,9 @@ static void warn_about_config(const struct node *node)
 
 static void begin(struct node *node)
 {
-    struct replog_observer observer = { .self = node, .on_fsync = on_fsync_seen, .on_commit = on_commit_seen, .on_apply = on_apply_seen };
-    replog_observe(node->log, &observer);
     net_loop_on_signal(node->loop, on_signal, node);
     node->sampled_ms = clock_monotonic_ms();
-    node->leaderless_since_ms = clock_wall_ms();
+    node->backend.leaderless_since_ms = clock_wall_ms();
     node->api->tick_due_ms = node->sampled_ms + TICK_MS;
     node->tick = net_timer_start(node->loop, TICK_MS, TICK_MS, on_tick, node);
     warn_about_config(node);

@@ -1,4 +1,4 @@
-/* What sessions and API see of this process, over the replicated log: they know nothing of raft/, raft/ knows nothing of them. */
+/* What sessions and API see of this process, over the replicated log: they know of raft/ only its status, raft/ knows nothing of them. */
 #include "coordinator/node_internal.h"
 
 #include "common/base/clock.h"
@@ -7,7 +7,7 @@
 #include "coordinator/trial.h"
 
 /* ---- proposing ---- */
-static int propose(void *self, const struct command *command, uint32_t timeout_ms, backend_done_fn done, void *arg)
+static int propose(void *self, const struct command *command, uint32_t timeout_ms, replog_done_fn done, void *arg)
 {
     struct node *node = self;
     OWNED(bytes_buffer) encoded = { 0 };
@@ -16,59 +16,24 @@ static int propose(void *self, const struct command *command, uint32_t timeout_m
     return replog_propose(node->log, bytes_buffer_view(&encoded), timeout_ms, done, arg);
 }
 
-static int barrier(void *self, uint32_t timeout_ms, backend_done_fn done, void *arg)
+static int barrier(void *self, uint32_t timeout_ms, replog_done_fn done, void *arg)
 {
     struct node *node = self;
     return node->log == NULL ? ERR_CLOSED : replog_barrier(node->log, timeout_ms, done, arg);
 }
 
 /* ---- status ---- */
-static enum backend_role role_of(enum replog_role role)
-{
-    switch (role) {
-    case REPLOG_FOLLOWER: return BACKEND_FOLLOWER;
-    case REPLOG_CANDIDATE: return BACKEND_CANDIDATE;
-    case REPLOG_LEADER: return BACKEND_LEADER;
-    case REPLOG_SPARE: return BACKEND_SPARE;
-    }
-    UNREACHABLE();
-}
-
-static void status(void *self, struct backend_status *out)
+static void status(void *self, struct replog_status *out)
 {
     const struct node *node = self;
-    struct replog_status log;
-    *out = (struct backend_status){ .node_id = node->config.id };
-    if (node->log == NULL) return;
-    replog_status(node->log, &log);
-    out->leader_id = log.leader_id;
-    out->leader_silent_ms = log.leader_silent_ms;
-    out->leaderless_since_ms = log.leader_id == 0 ? node->leaderless_since_ms : 0;
-    out->role = role_of(log.role);
-    out->term = log.term;
-    out->commit_index = log.commit_index;
-    out->applied_index = log.applied_index;
-    out->applied_term = log.applied_term;
-    out->last_log_index = log.last_log_index;
-    out->snapshot_index = log.snapshot_index;
-    out->leader_changes = log.leader_changes;
-    out->is_caught_up = log.is_caught_up;
-    out->is_damaged = log.is_damaged;
-    out->voters_count = log.voters_count;
-    memcpy(out->voters, log.voters, sizeof out->voters);
+    if (node->log == NULL) *out = (struct replog_status){ .id = node->config.id };
+    else replog_status(node->log, out);
 }
 
-static size_t peers(void *self, struct backend_peer *out, size_t out_max)
+static size_t peers(void *self, struct replog_peer_status *out, size_t out_max)
 {
     const struct node *node = self;
-    struct replog_peer_status list[LIMIT_RAFT_NODES_MAX];
-    size_t count = node->log == NULL ? 0 : replog_peers(node->log, list, ARRAY_COUNT(list));
-    if (count > out_max) count = out_max;
-    for (size_t i = 0; i < count; i++) {
-        out[i] = (struct backend_peer){ .node_id = list[i].id, .match_index = list[i].match_index, .last_contact_ms = list[i].last_contact_ms,
-                                        .is_reachable = list[i].is_reachable, .is_voter = list[i].is_voter };
-    }
-    return count;
+    return node->log == NULL ? 0 : replog_peers(node->log, out, out_max);
 }
 
 static const char *address(void *self, uint32_t node_id)
@@ -91,7 +56,7 @@ static struct liveness *liveness(void *self)
     return &((struct node *)self)->liveness;
 }
 
-static void transfer(void *self, uint32_t to_id, uint32_t timeout_ms, backend_done_fn done, void *arg)
+static void transfer(void *self, uint32_t to_id, uint32_t timeout_ms, replog_done_fn done, void *arg)
 {
     struct node *node = self;
     if (node->log != NULL) replog_transfer(node->log, to_id, timeout_ms, done, arg);

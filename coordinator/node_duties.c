@@ -50,7 +50,7 @@ static struct command *cluster_created(struct node *node)
     return command;
 }
 
-static struct command *leader_changed(struct node *node, const struct backend_status *status)
+static struct command *leader_changed(struct node *node, const struct replog_status *status)
 {
     if (node->control->leader_node == node->config.id && node->control->leader_term == status->term) return NULL;
     struct command *command = command_new(COMMAND_LEADER_CHANGED, clock_wall_ms(), node->config.id);
@@ -84,7 +84,7 @@ static struct command *state_checked(struct node *node)
     return command;
 }
 
-static bool is_voter(const struct backend_status *status, uint32_t id)
+static bool is_voter(const struct replog_status *status, uint32_t id)
 {
     for (uint32_t i = 0; i < status->voters_count; i++)
         if (status->voters[i] == id) return true;
@@ -92,7 +92,7 @@ static bool is_voter(const struct backend_status *status, uint32_t id)
 }
 
 /* A founding member that has not said its address itself yet. */
-static struct command *founder_put(struct node *node, const struct backend_status *status, const struct node_peer *peer)
+static struct command *founder_put(struct node *node, const struct replog_status *status, const struct node_peer *peer)
 {
     if (control_member(node->control, peer->id) != NULL || !is_voter(status, peer->id)) return NULL;
     struct command *command = command_new(COMMAND_MEMBER_PUT, clock_wall_ms(), node->config.id);
@@ -157,11 +157,11 @@ static void want_members(struct node *node)
 
 void node_duties(struct node *node)
 {
-    struct backend_status status;
+    struct replog_status status;
     node->backend.status(node, &status);
     if (status.leader_id == 0) return;
     want_members(node);
-    if (status.role == BACKEND_LEADER && node->duties_in_flight == 0) {
+    if (status.role == REPLOG_LEADER && node->duties_in_flight == 0) {
         propose_duty(node, cluster_created(node));
         propose_duty(node, leader_changed(node, &status));
         for (uint32_t i = 0; i < node->config.peers_count; i++) propose_duty(node, founder_put(node, &status, &node->config.peers[i]));

@@ -38,8 +38,7 @@ struct node {
     uint64_t sampled_ms;
     uint64_t leader_term;              /* in which this node was announced as leader last */
     uint32_t known_leader;             /* logged last */
-    uint64_t leaderless_since_ms;      /* wall clock; 0: one is known */
-    bool is_standstill_said;           /* since then */
+    bool is_standstill_said;           /* since backend.leaderless_since_ms */
     bool is_wake_due;
     uint32_t duties_in_flight;
     bool is_member_put_in_flight;

@@ -24,6 +24,18 @@ unsigned core_rules_voters(const struct raft *raft)
     return voters;
 }
 
+struct raft_server *core_rules_server(const struct raft *raft, raft_id id)
+{
+    for (unsigned i = 0; i < raft->configuration.n; i++)
+        if (raft->configuration.servers[i].id == id) return &raft->configuration.servers[i];
+    return NULL;
+}
+
+raft_id core_rules_leader(const struct raft *raft)
+{
+    return raft->state == RAFT_FOLLOWER ? raft->follower_state.current_leader.id : 0;
+}
+
 /* ---- followers: how far our log is known to be the leader's ---- */
 
 static void offer(struct core_rules *rules, const struct raft_message *message)
@@ -110,13 +122,11 @@ static bool is_second_vote(const struct raft *raft, const struct raft_message *m
 
 static void show_voter(struct core_rules *rules, const struct raft_message *message)
 {
-    struct raft_configuration *members = &rules->raft->configuration;
-    for (unsigned i = 0; message->type == RAFT_IO_REQUEST_VOTE && i < members->n; i++) {
-        if (members->servers[i].id != rules->raft->id || members->servers[i].role == RAFT_VOTER) continue;
-        rules->shown_voter = &members->servers[i];
-        rules->true_role = rules->shown_voter->role;
-        rules->shown_voter->role = RAFT_VOTER;
-    }
+    struct raft_server *own = core_rules_server(rules->raft, rules->raft->id);
+    if (message->type != RAFT_IO_REQUEST_VOTE || own == NULL || own->role == RAFT_VOTER) return;
+    rules->shown_voter = own;
+    rules->true_role = own->role;
+    own->role = RAFT_VOTER;
 }
 
 static bool is_behind(struct core_rules *rules)
@@ -148,13 +158,9 @@ static raft_index match_of(const struct raft *raft, unsigned i, const struct raf
 
 static bool has_majority(const struct raft *raft, raft_index index, const struct raft_message *answer)
 {
-    unsigned voters = 0, have = 0;
-    for (unsigned i = 0; i < raft->configuration.n; i++) {
-        if (raft->configuration.servers[i].role != RAFT_VOTER) continue;
-        voters++;
-        have += match_of(raft, i, answer) >= index;
-    }
-    return have > voters / 2;
+    unsigned have = 0;
+    for (unsigned i = 0; i < raft->configuration.n; i++) have += raft->configuration.servers[i].role == RAFT_VOTER && match_of(raft, i, answer) >= index;
+    return have > core_rules_voters(raft) / 2;
 }
 
 /* The highest index that, with this answer, more than half of the voters have. */

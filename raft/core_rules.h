@@ -52,6 +52,8 @@ void core_rules_stored(struct core_rules *rules);
 
 raft_term core_rules_term_of(const struct raft *raft, raft_index index);       /* 0: not in the log any more, or not yet */
 unsigned core_rules_voters(const struct raft *raft);
+struct raft_server *core_rules_server(const struct raft *raft, raft_id id);    /* NULL: not in the configuration */
+raft_id core_rules_leader(const struct raft *raft);                            /* whom it follows; 0: nobody */
 /* No ticks for a follower: without them it never asks for votes. */
 bool core_rules_may_elect(struct core_rules *rules);
 

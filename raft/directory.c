@@ -28,21 +28,12 @@
 /* One that an earlier version left behind in the disk format of libraft, one of a group that has lost its majority, and one that begins with a state
  * from elsewhere. What is read is freed with the process: this is done once. */
 
-struct old_log {
-    raft_term term;
-    raft_id vote;
-    struct raft_snapshot *snapshot;
-    raft_index start_index;
-    struct raft_entry *entries;
-    size_t count;
-};
-
 static void on_closed(struct raft_io *io)
 {
     (void)io;
 }
 
-static int read_old(const char *from, uint64_t node, struct old_log *out, struct text_builder *why)
+static int read_old(const char *from, uint64_t node, struct log_loaded *out, struct text_builder *why)
 {
     uv_loop_t loop;
     struct raft_uv_transport transport = { 0 };
@@ -52,7 +43,7 @@ static int read_old(const char *from, uint64_t node, struct old_log *out, struct
     if (rc == 0) {
         raft_uv_set_auto_recovery(&io, false);
         rc = io.init(&io, node, "127.0.0.1:0");
-        if (rc == 0) rc = io.load(&io, &out->term, &out->vote, &out->snapshot, &out->start_index, &out->entries, &out->count);
+        if (rc == 0) rc = io.load(&io, &out->term, &out->vote, &out->snapshot, &out->start_index, &out->entries, &out->entries_count);
         if (rc != 0) text_append_format(why, "the log of an earlier version in %s cannot be read: %s", from, io.errmsg);
         io.close(&io, on_closed);
         (void)uv_run(&loop, UV_RUN_DEFAULT);
@@ -65,21 +56,21 @@ static int read_old(const char *from, uint64_t node, struct old_log *out, struct
 }
 
 /* Entries that the snapshot has are left out: whoever lacks them gets the snapshot. */
-static int write_entries(struct log_store *store, const struct old_log *old, struct text_builder *why)
+static int write_entries(struct log_store *store, const struct log_loaded *old, struct text_builder *why)
 {
     struct log_position before = { 0 };
     if (old->snapshot != NULL) before = (struct log_position){ .term = old->snapshot->term, .index = old->snapshot->index };
     size_t known = before.index + 1 > old->start_index ? before.index + 1 - old->start_index : 0;
     struct log_position last = before;
-    if (known < old->count) {
-        last = (struct log_position){ .term = old->entries[old->count - 1].term, .index = old->start_index + old->count - 1 };
-        log_files_add(&store->log, before, old->entries + known, (unsigned)(old->count - known));
+    if (known < old->entries_count) {
+        last = (struct log_position){ .term = old->entries[old->entries_count - 1].term, .index = old->start_index + old->entries_count - 1 };
+        log_files_add(&store->log, before, old->entries + known, (unsigned)(old->entries_count - known));
     }
     int rc = log_files_flush(&store->log, why);
     return rc == 0 ? vote_file_raise_mark(&store->vote, last, why) : rc;
 }
 
-static int write_new(const char *to, uint64_t node, const struct old_log *old, struct text_builder *why)
+static int write_new(const char *to, uint64_t node, const struct log_loaded *old, struct text_builder *why)
 {
     struct disk disk;
     struct log_store store;
@@ -95,9 +86,9 @@ static int write_new(const char *to, uint64_t node, const struct old_log *old, s
 }
 
 /* As libraft gave it: the entries of a batch lie in one piece. */
-static void free_old(struct old_log *old)
+static void free_old(struct log_loaded *old)
 {
-    for (size_t i = 0; i < old->count; i++)
+    for (size_t i = 0; i < old->entries_count; i++)
         if (i == 0 || old->entries[i].batch != old->entries[i - 1].batch) raft_free(old->entries[i].batch);
     raft_free(old->entries);
     snapshot_files_free(old->snapshot);
@@ -106,7 +97,7 @@ static void free_old(struct old_log *old)
 /* `from` is a folder of libraft; `to` is made. It is whole if this returns 0. ERR_CORRUPT: `from` is damaged; ERR_IO. */
 static int convert_log(const char *from, const char *to, uint64_t node, struct text_builder *why)
 {
-    struct old_log old = { 0 };
+    struct log_loaded old = { 0 };
     int rc = read_old(from, node, &old, why);
     if (rc == 0 && mkdir(to, 0700) != 0) rc = disk_error(why, "make", to, -errno);
     if (rc == 0) rc = write_new(to, node, &old, why);
@@ -116,41 +107,31 @@ static int convert_log(const char *from, const char *to, uint64_t node, struct t
 
 /* ---- a group that has lost its majority ---- */
 
-static int read_own(const char *from, struct old_log *out, struct log_position *last, struct text_builder *damage, struct text_builder *why)
+static int read_own(const char *from, struct log_loaded *out, struct log_position *last, struct text_builder *damage, struct text_builder *why)
 {
     struct disk disk;
     struct log_store store;
-    struct log_loaded loaded = { 0 };
     int rc = disk_open(&disk, from, why);
     if (rc != 0) return rc;
     rc = log_store_open(&store, &disk, 0, 0, LOG_STORE_TO_READ, why);
-    if (rc == 0) rc = log_store_load(&store, &loaded, why);
+    if (rc == 0) rc = log_store_load(&store, out, why);
     if (rc == 0 && log_store_is_behind(&store)) log_store_explain(&store, damage);
-    *out = (struct old_log){ .term = store.vote.vote.term, .snapshot = loaded.snapshot, .start_index = loaded.start_index, .entries = loaded.entries,
-                             .count = loaded.entries_count };
+    out->vote = 0;                       /* it was given under another id */
     *last = store.last;
     log_store_close(&store);
     disk_close(&disk);
     return rc;
 }
 
-static struct raft_configuration alone_of(uint64_t node, const char *address)
-{
-    struct raft_configuration alone;
-    raft_configuration_init(&alone);
-    INVARIANT(raft_configuration_add(&alone, node, address, RAFT_VOTER) == 0);
-    return alone;
-}
-
 /* The last entry says that the node is alone. */
-static void add_members(struct old_log *old, uint64_t node, const char *address)
+static void add_members(struct log_loaded *old, uint64_t node, const char *address)
 {
-    struct raft_configuration alone = alone_of(node, address);
+    struct raft_configuration alone = configuration_of_one(node, address);
     struct bytes_buffer encoded = { 0 };
     configuration_encode(&encoded, &alone);
     raft_configuration_close(&alone);
-    old->entries = mem_realloc_array(old->entries, old->count + 1, sizeof *old->entries);
-    old->entries[old->count++] = (struct raft_entry){ .term = old->term, .type = RAFT_CHANGE, .buf = { .base = encoded.data, .len = encoded.length } };
+    old->entries = mem_realloc_array(old->entries, old->entries_count + 1, sizeof *old->entries);
+    old->entries[old->entries_count++] = (struct raft_entry){ .term = old->term, .type = RAFT_CHANGE, .buf = { .base = encoded.data, .len = encoded.length } };
 }
 
 /* Reads the log in `from`, and makes `to` that of `node`, which is alone in its group and has all that was read: up to *last. `to` NULL: only
@@ -158,7 +139,7 @@ static void add_members(struct old_log *old, uint64_t node, const char *address)
 static int recover_log(const char *from, const char *to, uint64_t node, const char *address, struct log_position *last, struct text_builder *damage,
                 struct text_builder *why)
 {
-    struct old_log old = { 0 };
+    struct log_loaded old = { 0 };
     int rc = read_own(from, &old, last, damage, why);
     if (rc != 0 || to == NULL) return rc;
     add_members(&old, node, address);
@@ -170,9 +151,9 @@ static int recover_log(const char *from, const char *to, uint64_t node, const ch
 static int begin_log(const char *to, uint64_t node, struct bytes state, uint64_t index, struct text_builder *why)
 {
     struct raft_buffer data = { .base = (void *)(uintptr_t)state.data, .len = state.length };
-    struct raft_snapshot snapshot = { .index = index, .term = 1, .configuration = alone_of(node, ""), .configuration_index = index,
+    struct raft_snapshot snapshot = { .index = index, .term = 1, .configuration = configuration_of_one(node, ""), .configuration_index = index,
                                       .bufs = &data, .n_bufs = 1 };
-    int rc = write_new(to, node, &(struct old_log){ .term = 1, .snapshot = &snapshot }, why);
+    int rc = write_new(to, node, &(struct log_loaded){ .term = 1, .snapshot = &snapshot }, why);
     raft_configuration_close(&snapshot.configuration);
     return rc;
 }
@@ -183,12 +164,6 @@ static int begin_log(const char *to, uint64_t node, struct bytes state, uint64_t
 #define MARKER_PREFIX "perun raft node "
 #define MARKER_BYTES_MAX 64
 
-static int io_error(struct text_builder *why, const char *what, const char *path)
-{
-    text_append_format(why, "%s %s: %s", what, path, strerror(errno));
-    return ERR_IO;
-}
-
 static char *path_join(const char *directory, const char *name)
 {
     struct text_builder path = { 0 };
@@ -198,43 +173,22 @@ static char *path_join(const char *directory, const char *name)
 
 static int make_directory(const char *path, struct text_builder *why)
 {
-    if (mkdir(path, 0700) == 0 || errno == EEXIST) return 0;
-    return io_error(why, "cannot make the directory", path);
+    return mkdir(path, 0700) == 0 || errno == EEXIST ? 0 : disk_error(why, "make the directory", path, -errno);
 }
 
-/* Calls `visit` with each name but "." and ".."; stops when it returns true and then returns true itself. */
-static bool any_entry(const char *path, bool (*visit)(const char *directory, const char *name))
+/* The entries of a folder but for those that are there before it is claimed; after removing what can be, if asked to. */
+static unsigned count_entries(const char *path, bool removes)
 {
     DIR *dir = opendir(path);
-    if (dir == NULL) return false;
-    bool found = false;
-    for (struct dirent *entry; !found && (entry = readdir(dir)) != NULL;) {
-        if (strcmp(entry->d_name, ".") == 0 || strcmp(entry->d_name, "..") == 0) continue;
-        found = visit(path, entry->d_name);
+    unsigned count = 0;
+    if (dir == NULL) return 0;
+    for (struct dirent *entry; (entry = readdir(dir)) != NULL;) {
+        struct text name = text_of(entry->d_name);
+        if (text_is(name, ".") || text_is(name, "..") || (removes && unlinkat(dirfd(dir), entry->d_name, 0) == 0)) continue;
+        count += !text_is(name, "lock") && !text_is(name, "node.new");
     }
     closedir(dir);
-    return found;
-}
-
-static bool is_foreign(const char *directory, const char *name)
-{
-    (void)directory;
-    return strcmp(name, "lock") != 0 && strcmp(name, "node.new") != 0;
-}
-
-static bool is_anything(const char *directory, const char *name)
-{
-    (void)directory;
-    (void)name;
-    return true;
-}
-
-static bool remove_entry(const char *directory, const char *name)
-{
-    char *path = path_join(directory, name);
-    (void)unlink(path);
-    free(path);
-    return false;
+    return count;
 }
 
 static int lock(struct directory *d, struct text_builder *why)
@@ -243,7 +197,7 @@ static int lock(struct directory *d, struct text_builder *why)
     int rc = 0;
     d->lock_fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     if (d->lock_fd < 0) {
-        rc = io_error(why, "cannot open the lock file", path);
+        rc = disk_error(why, "open the lock file", path, -errno);
     } else if (flock(d->lock_fd, LOCK_EX | LOCK_NB) != 0) {
         text_append_format(why, "the data directory %s is in use by another process", d->path);
         rc = ERR_BUSY;
@@ -257,7 +211,7 @@ static int write_marker(struct directory *d, const char *state, struct text_buil
     char line[MARKER_BYTES_MAX];
     int length = snprintf(line, sizeof line, MARKER_PREFIX "%" PRIu64 " %s\n", d->node, state);
     char *path = path_join(d->path, "node");
-    int rc = file_replace(path, text_slice(line, (size_t)length)) == 0 ? 0 : io_error(why, "cannot write", path);
+    int rc = file_replace(path, text_slice(line, (size_t)length)) == 0 ? 0 : disk_error(why, "write", path, -errno);
     free(path);
     return rc;
 }
@@ -296,7 +250,7 @@ static uint64_t new_node(uint32_t id)
 /* The log itself says whose it is: `recover` gives it another id. 0: it cannot be read, and says so when it is opened. */
 static uint64_t owner_of_log(const struct directory *d)
 {
-    struct text_builder ignored = { 0 };
+    OWNED(text_builder) ignored = { 0 };
     struct disk disk = { 0 };
     struct vote_file votes = { 0 };
     int rc = disk_open(&disk, d->log_path, &ignored);
@@ -304,7 +258,6 @@ static uint64_t owner_of_log(const struct directory *d)
     uint64_t owner = rc == 0 ? votes.vote.node : 0;
     vote_file_close(&votes);
     disk_close(&disk);
-    text_builder_free(&ignored);
     return owner;
 }
 
@@ -318,7 +271,7 @@ static int claim(struct directory *d, uint32_t id, struct text_builder *why)
         return ERR_CONFLICT;
     }
     if (rc != ERR_NOT_FOUND) return rc;
-    if (any_entry(d->path, is_foreign)) {
+    if (count_entries(d->path, false) > 0) {
         text_append_format(why, "the directory %s is neither empty nor the data directory of a node", d->path);
         return ERR_CONFLICT;
     }
@@ -331,16 +284,14 @@ static int claim(struct directory *d, uint32_t id, struct text_builder *why)
 static int check_log(struct directory *d, struct text_builder *why)
 {
     int rc = make_directory(d->log_path, why);
-    if (rc != 0 || !d->is_new) return rc;
-    (void)any_entry(d->log_path, remove_entry);
-    if (!any_entry(d->log_path, is_anything)) return 0;
+    if (rc != 0 || !d->is_new || count_entries(d->log_path, true) == 0) return rc;
     text_append_format(why, "cannot empty the directory %s", d->log_path);
     return ERR_IO;
 }
 
 static void remove_folder(const char *path)
 {
-    (void)any_entry(path, remove_entry);
+    (void)count_entries(path, true);
     (void)rmdir(path);
 }
 
@@ -353,7 +304,7 @@ static int take_over_old_log(struct directory *d, struct text_builder *why)
     remove_folder(aside);
     if (is_there && !is_converted && !d->is_new) {
         rc = convert_log(old, aside, d->node, why);
-        if (rc == 0 && (rename(aside, d->log_path) != 0 || !file_sync_folder_of(d->log_path))) rc = io_error(why, "cannot rename", aside);
+        if (rc == 0 && (rename(aside, d->log_path) != 0 || !file_sync_folder_of(d->log_path))) rc = disk_error(why, "rename", aside, -errno);
         if (rc == 0) log_event(EVENT_LOG_CONVERTED, "directory=%s", log_quote(d->path));
     }
     if (is_there && rc == 0) remove_folder(old);
@@ -374,50 +325,37 @@ static int make_ephemeral(struct directory *d, struct text_builder *why)
         }
         free(path);
     }
-    return io_error(why, "cannot make a directory for a log in memory in", "/dev/shm or /tmp");
+    return disk_error(why, "make a directory for a log in memory in", "/dev/shm or /tmp", -errno);
 }
 
 int directory_open(struct directory *d, const char *path, uint32_t id, struct text_builder *why)
 {
-    int rc = 0;
     *d = (struct directory){ .lock_fd = -1, .is_open = true };
-    if (path == NULL) {
-        rc = make_ephemeral(d, why);
-    } else {
-        d->path = mem_strdup(path);
-        rc = make_directory(path, why);
-    }
-    if (rc != 0) goto fail;
-    d->log_path = path_join(d->path, "raft");
-    rc = lock(d, why);
-    if (rc != 0) goto fail;
-    rc = claim(d, id, why);
-    if (rc != 0) goto fail;
-    rc = take_over_old_log(d, why);
+    mem_replace(&d->path, path);
+    int rc = path == NULL ? make_ephemeral(d, why) : make_directory(path, why);
+    if (rc == 0) d->log_path = path_join(d->path, "raft");
+    if (rc == 0) rc = lock(d, why);
+    if (rc == 0) rc = claim(d, id, why);
+    if (rc == 0) rc = take_over_old_log(d, why);
     if (rc == 0) rc = check_log(d, why);
-    if (rc != 0) goto fail;
-    return 0;
-fail:
-    directory_close(d);
+    if (rc != 0) directory_close(d);
     return rc;
 }
 
 /* What is there is never removed: it may be the only copy. */
 static int put_away(struct directory *d, const char *folder, struct text_builder *why)
 {
-    struct text_builder old = { 0 };
+    OWNED(text_builder) old = { 0 };
     if (access(folder, F_OK) != 0) return 0;
     text_append_format(&old, "%s/raft.old-%" PRIu64, d->path, clock_wall_ms());
-    int rc = rename(folder, text_builder_cstr(&old)) == 0 ? 0 : io_error(why, "cannot rename", folder);
-    text_builder_free(&old);
-    return rc;
+    return rename(folder, text_builder_cstr(&old)) == 0 ? 0 : disk_error(why, "rename", folder, -errno);
 }
 
 /* Old and new change places at once, so that an end at any moment leaves a log that can be started, or recovered again. */
 static int exchange(struct directory *d, const char *aside, struct text_builder *why)
 {
-    int rc = renameat2(AT_FDCWD, aside, AT_FDCWD, d->log_path, RENAME_EXCHANGE) == 0 ? 0 : io_error(why, "cannot replace", d->log_path);
-    if (rc == 0 && !file_sync_folder_of(d->log_path)) rc = io_error(why, "cannot sync", d->path);
+    int rc = renameat2(AT_FDCWD, aside, AT_FDCWD, d->log_path, RENAME_EXCHANGE) == 0 ? 0 : disk_error(why, "replace", d->log_path, -errno);
+    if (rc == 0 && !file_sync_folder_of(d->log_path)) rc = disk_error(why, "sync", d->path, -errno);
     return rc == 0 ? put_away(d, aside, why) : rc;
 }
 
@@ -457,10 +395,8 @@ int replog_begin(const char *path, uint32_t id, struct bytes state, uint64_t ind
 uint32_t replog_stored_id(const char *path)
 {
     struct directory d = { .path = (char *)(uintptr_t)path };
-    struct text_builder ignored = { 0 };
-    int rc = read_marker(&d, &ignored);
-    text_builder_free(&ignored);
-    return rc == 0 && !d.is_new ? transport_number(d.node) : 0;
+    OWNED(text_builder) ignored = { 0 };
+    return read_marker(&d, &ignored) == 0 && !d.is_new ? transport_number(d.node) : 0;
 }
 
 int directory_mark_used(struct directory *d, struct text_builder *why)

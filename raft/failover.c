@@ -1,17 +1,13 @@
 #include "raft/failover.h"
 
 #include "common/base/macros.h"
+#include "raft/core_rules.h"
 #include "raft/log_io.h"
 
 #define GRACE_MS 4u                      /* evidence reaches all survivors of one site within this */
 #define RANK_DELAY_MS_MIN 8u             /* a vote costs two synced writes on two disks */
 #define ATTEMPTS_EVEN 4u                 /* behind them pauses double: votes take as long as the slowest disk and processor make them */
 #define ATTEMPTS_MAX 10u
-
-static raft_id leader_of(const struct failover *f)
-{
-    return f->raft->state == RAFT_FOLLOWER ? f->raft->follower_state.current_leader.id : 0;
-}
 
 static uint64_t loop_ms(const struct failover *f)
 {
@@ -67,7 +63,7 @@ static unsigned pause_ms(const struct failover *f)
 static void on_turn(uv_timer_t *timer)
 {
     struct failover *f = container_of(timer, struct failover, timer);
-    raft_id leader = leader_of(f);
+    raft_id leader = core_rules_leader(f->raft);
     if (f->raft->state == RAFT_LEADER || f->raft->state == RAFT_UNAVAILABLE) return;
     if (leader != 0 && leader != f->gone_id) return;             /* somebody else leads */
     bool has_just_voted = f->raft->state == RAFT_FOLLOWER && leader == 0 && f->attempts == 0;
@@ -78,7 +74,7 @@ static void on_turn(uv_timer_t *timer)
 
 bool failover_peer_gone(struct failover *f, raft_id peer)
 {
-    if (f->raft->state != RAFT_FOLLOWER || leader_of(f) != peer) return false;
+    if (f->raft->state != RAFT_FOLLOWER || core_rules_leader(f->raft) != peer) return false;
     unsigned survivors, half_tick_ms = f->raft->heartbeat_timeout / 2;
     f->gone_id = peer;
     f->gone_ms = loop_ms(f);
@@ -97,7 +93,7 @@ void failover_peer_back(struct failover *f, raft_id peer)
 void failover_on_message(struct failover *f, const struct raft_message *message)
 {
     if (message->type != RAFT_IO_REQUEST_VOTE || !message->request_vote.pre_vote) return;
-    raft_id leader = leader_of(f);
+    raft_id leader = core_rules_leader(f->raft);
     if (leader == 0 || leader == message->server_id) return;
     uint64_t silent_ms = f->raft->io->time(f->raft->io) - f->raft->election_timer_start;
     bool is_silent = silent_ms >= f->raft->election_timeout && !log_io_is_late(f->io);
@@ -108,9 +104,4 @@ void failover_init(struct failover *f, uv_loop_t *loop, struct raft *raft, struc
 {
     *f = (struct failover){ .raft = raft, .io = io };
     (void)uv_timer_init(loop, &f->timer);
-}
-
-void failover_close(struct failover *f, uv_close_cb on_closed)
-{
-    uv_close((uv_handle_t *)&f->timer, on_closed);
 }

@@ -18,7 +18,7 @@
 struct log_io;
 
 struct failover {
-    uv_timer_t timer;
+    uv_timer_t timer;                    /* the owner closes it */
     struct raft *raft;                   /* borrowed */
     struct log_io *io;                   /* borrowed */
     raft_id gone_id;                     /* 0: none */
@@ -34,5 +34,3 @@ bool failover_peer_gone(struct failover *failover, raft_id peer);
 void failover_peer_back(struct failover *failover, raft_id peer);
 /* Before the core sees a message. */
 void failover_on_message(struct failover *failover, const struct raft_message *message);
-/* Closes the timer with the given callback. */
-void failover_close(struct failover *failover, uv_close_cb on_closed);

@@ -608,8 +608,8 @@ static int load(struct raft_io *io, raft_term *term, raft_id *voted_for, struct 
     struct text_builder why = { 0 };
     struct log_loaded loaded;
     if (log_store_load(&log->store, &loaded, &why) != 0) return fail(log, &why);
-    *term = log->store.vote.vote.term;
-    *voted_for = log->store.vote.vote.vote;
+    *term = loaded.term;
+    *voted_for = loaded.vote;
     *snapshot = loaded.snapshot;
     *start_index = loaded.start_index;
     *entries = loaded.entries;
@@ -756,12 +756,6 @@ static void on_handle_closed(uv_handle_t *handle)
 {
     struct log_io *log = handle->data;
     if (--log->open_handles > 0) return;
-    if (log->options.on_closing != NULL) log->options.on_closing(log->options.self);
-    else log_io_finish_close(log);
-}
-
-void log_io_finish_close(struct log_io *log)
-{
     while (log->failed_appends != NULL) {
         struct job failed = *log->failed_appends;
         struct raft_io_append *req = failed.req;

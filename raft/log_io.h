@@ -36,8 +36,6 @@ struct log_io_options {                  /* the functions may be NULL, but for s
     bool (*on_message)(void *self, const struct raft_message *message);
     void (*on_step)(void *self);         /* the core may have changed; called outside of it */
     void (*on_fail)(void *self);         /* once; log_io_failure says what */
-    /* Disk and timers are closed; log_io_finish_close must follow, and tells the core. NULL: it follows by itself. */
-    void (*on_closing)(void *self);
     void (*on_written)(void *self, double seconds);      /* log entries are on disk, so long after they were handed over */
     /* The next file of the log cannot be made: the disk is full or fails, while there is still room in the present one. `why` NULL: it can
      * again. */
@@ -69,6 +67,5 @@ bool log_io_explain(const struct log_io *log, struct text_builder *out);
 /* Nothing passes any more, because of `what`, unless it has failed before. */
 void log_io_fail(struct log_io *log, const char *what);
 const char *log_io_failure(const struct log_io *log);        /* a sentence; "" while nothing has failed */
-void log_io_finish_close(struct log_io *log);
 /* After the core was closed (or never initialised). NULL is fine. */
 void log_io_free(struct log_io *log);

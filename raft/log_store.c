@@ -124,6 +124,8 @@ int log_store_load(struct log_store *s, struct log_loaded *out, struct text_buil
         raft_free(content.entries);
         content.entries = NULL;
     }
+    out->term = s->vote.vote.term;
+    out->vote = s->vote.vote.vote;
     out->start_index = content.before.index + 1;
     out->entries = content.entries;
     out->entries_count = content.count;

@@ -27,8 +27,10 @@ MUST_CHECK int log_store_open(struct log_store *store, const struct disk *disk, 
 void log_store_close(struct log_store *store);
 
 struct log_loaded {                      /* all of it libraft's from then on */
+    raft_term term;
+    raft_id vote;
     struct raft_snapshot *snapshot;      /* NULL: none */
-    uint64_t start_index;
+    raft_index start_index;
     struct raft_entry *entries;
     size_t entries_count;
 };

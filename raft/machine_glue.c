@@ -38,11 +38,10 @@ static int glue_apply(struct raft_fsm *fsm, const struct raft_buffer *buffer, vo
         if (glue->failure == 0) glue->failure = ERR_CORRUPT;
         return RAFT_CORRUPT;             /* applies nothing behind it */
     }
-    uint64_t started_ns = glue->on_apply_seconds == NULL ? 0 : clock_monotonic_ns();
+    uint64_t started_ns = clock_monotonic_ns();
     glue->applied_index = glue->raft->last_applied + 1;
     *result = (void *)(intptr_t)glue->machine.apply(glue->machine.self, glue->applied_index, command);
-    if (glue->on_apply_seconds != NULL)
-        glue->on_apply_seconds(glue->observer, (double)(clock_monotonic_ns() - started_ns) / 1e9);
+    if (glue->observer->on_apply != NULL) glue->observer->on_apply(glue->observer->self, (double)(clock_monotonic_ns() - started_ns) / 1e9);
     return 0;
 }
 
@@ -105,12 +104,13 @@ static int glue_restore(struct raft_fsm *fsm, struct raft_buffer *buffer)
     return 0;
 }
 
-void machine_glue_init(struct machine_glue *glue, const struct raft *raft, const struct replog_machine *machine)
+void machine_glue_init(struct machine_glue *glue, const struct raft *raft, const struct replog_machine *machine, const struct replog_observer *observer)
 {
     *glue = (struct machine_glue){
         .fsm = { .version = 3, .apply = glue_apply, .snapshot = glue_snapshot_begin, .snapshot_async = glue_snapshot_finish, .restore = glue_restore },
         .raft = raft,
         .machine = *machine,
+        .observer = observer,
     };
 }
 

@@ -15,11 +15,10 @@ struct machine_glue {
     struct process_copy copy;
     bool has_copy_died;
     int failure;                         /* of an entry, snapshot or restore; 0 or an enum err */
-    void (*on_apply_seconds)(void *self, double seconds);      /* may be NULL */
-    void *observer;
+    const struct replog_observer *observer;                    /* borrowed */
 };
 
-void machine_glue_init(struct machine_glue *glue, const struct raft *raft, const struct replog_machine *machine);
+void machine_glue_init(struct machine_glue *glue, const struct raft *raft, const struct replog_machine *machine, const struct replog_observer *observer);
 /* An entry for raft_apply; out->base is of raft_malloc. */
 void machine_glue_encode(struct bytes command, struct raft_buffer *out);
 /* The machine's own result out of the pointer that raft_apply_cb gets. */

@@ -1,6 +1,5 @@
 #include "raft/member_change.h"
 
-/* Leaving comes first, then those who are furthest: a group should not stand between two sizes for longer than it must. */
 static enum member_step step_of(const struct member_view *view, bool is_self)
 {
     bool is_member = view->id != 0, is_there = view->present != 0;
@@ -13,26 +12,13 @@ static enum member_step step_of(const struct member_view *view, bool is_self)
     return MEMBER_STEP_NONE;
 }
 
-static int urgency(enum member_step step)
-{
-    switch (step) {
-    case MEMBER_STEP_NONE: return 0;
-    case MEMBER_STEP_ADD: return 1;
-    case MEMBER_STEP_COPY: return 2;
-    case MEMBER_STEP_PROMOTE: return 3;
-    case MEMBER_STEP_HAND_OVER: return 4;
-    case MEMBER_STEP_REMOVE: return 5;
-    }
-    return 0;
-}
-
 enum member_step member_change_next(const struct member_view *views, size_t count, uint32_t self, uint32_t *number)
 {
     enum member_step best = MEMBER_STEP_NONE;
     *number = 0;
     for (uint32_t n = 1; n < count; n++) {
         enum member_step step = step_of(&views[n], n == self);
-        if (urgency(step) <= urgency(best)) continue;
+        if (step <= best) continue;
         best = step;
         *number = n;
     }

@@ -17,13 +17,14 @@ struct member_view {                     /* of one number, as the leader sees it
     bool is_spare;                       /* and for that: it does not vote yet */
 };
 
+/* The most urgent last. Leaving comes first, then those who are furthest: a group should not stand between two sizes for longer than it must. */
 enum member_step {
     MEMBER_STEP_NONE,
-    MEMBER_STEP_HAND_OVER,               /* the leader itself is to go: another one removes it */
-    MEMBER_STEP_REMOVE,
     MEMBER_STEP_ADD,                     /* gets nothing yet */
     MEMBER_STEP_COPY,                    /* gets the log, and does not count */
     MEMBER_STEP_PROMOTE,                 /* votes */
+    MEMBER_STEP_HAND_OVER,               /* the leader itself is to go: another one removes it */
+    MEMBER_STEP_REMOVE,
 };
 
 /* `views[n]` is number n; `self` is the leader's. Where a number has another process than the one in the configuration, that one's disk was

@@ -21,6 +21,14 @@ struct entry_head {                      /* of all entries, then come their payl
 
 /* ---- configurations ---- */
 
+struct raft_configuration configuration_of_one(raft_id voter, const char *address)
+{
+    struct raft_configuration configuration;
+    raft_configuration_init(&configuration);
+    INVARIANT(raft_configuration_add(&configuration, voter, address, RAFT_VOTER) == 0);
+    return configuration;
+}
+
 void configuration_encode(struct bytes_buffer *out, const struct raft_configuration *configuration)
 {
     struct raft_buffer encoded;

@@ -16,6 +16,7 @@ void message_encode_snapshot_head(struct bytes_buffer *out, const struct raft_in
 MUST_CHECK int message_decode(struct raft_message *out, struct bytes in);
 void message_free_payload(struct raft_message *message);
 
+struct raft_configuration configuration_of_one(raft_id voter, const char *address);          /* for raft_configuration_close */
 void configuration_encode(struct bytes_buffer *out, const struct raft_configuration *configuration);
 /* Of exactly these bytes, or followed by less than 8 bytes of padding, as in entries of the core. ERR_PROTOCOL. */
 MUST_CHECK int configuration_decode(struct raft_configuration *out, struct bytes in);

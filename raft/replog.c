@@ -8,6 +8,7 @@
 
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "raft/message_codec.h"
 #include "raft/replog_internal.h"
 
 #define CHECK_MS 600000u                 /* 8 MiB each time; a log of usual size is read whole within hours */
@@ -16,11 +17,6 @@
 #define POOL_THREADS "8"                 /* of libuv: a batch must not wait for a name server, a snapshot and a new file, each in a thread of its own */
 
 /* ---- roles ---- */
-
-static raft_id core_leader_id(const struct replog *log)
-{
-    return log->raft.state == RAFT_FOLLOWER ? log->raft.follower_state.current_leader.id : 0;
-}
 
 /* What is acknowledged must be on a majority of the members that were named, from the first write on. All of them are waited for a little
  * longer, since the group could not lose one before. */
@@ -46,16 +42,13 @@ static enum replog_role current_role(const struct replog *log)
     if (log->raft.state == RAFT_LEADER)
         return is_announced(log) ? REPLOG_LEADER : REPLOG_CANDIDATE;
     if (log->raft.state == RAFT_CANDIDATE) return REPLOG_CANDIDATE;
-    for (unsigned i = 0; i < log->raft.configuration.n; i++) {
-        const struct raft_server *server = &log->raft.configuration.servers[i];
-        if (server->id == log->raft.id && server->role == RAFT_VOTER) return REPLOG_FOLLOWER;
-    }
-    return REPLOG_SPARE;
+    const struct raft_server *own = core_rules_server(&log->raft, log->raft.id);
+    return own != NULL && own->role == RAFT_VOTER ? REPLOG_FOLLOWER : REPLOG_SPARE;
 }
 
 static uint32_t current_leader(const struct replog *log)
 {
-    return current_role(log) == REPLOG_LEADER ? log->id : transport_number(core_leader_id(log));
+    return current_role(log) == REPLOG_LEADER ? log->id : transport_number(core_rules_leader(&log->raft));
 }
 
 /* libraft 0.15.0 does not commit an entry of its own when it becomes leader: entries of former terms would stay uncommitted. */
@@ -108,7 +101,7 @@ static bool has_caught_up(const struct replog *log)
 {
     uint64_t applied = log->raft.last_applied;
     if (log->raft.state == RAFT_LEADER) return is_announced(log);
-    return core_leader_id(log) != 0 && log->heard_term == log->raft.current_term && applied >= log->heard_commit &&
+    return core_rules_leader(&log->raft) != 0 && log->heard_term == log->raft.current_term && applied >= log->heard_commit &&
            core_rules_term_of(&log->raft, applied) == log->raft.current_term;
 }
 
@@ -136,11 +129,10 @@ static void tell_fatal(struct replog *log)
 {
     if (log->is_fatal_told) return;
     log->is_fatal_told = true;
-    struct text_builder what = { 0 };
+    OWNED(text_builder) what = { 0 };
     text_append_format(&what, "the log in %s cannot go on: %s", log->directory.path, log_io_failure(log->io));
     if (log->on_fatal == NULL) panic_at(__FILE__, __LINE__, text_builder_cstr(&what));
     log->on_fatal(log->self, text_builder_cstr(&what));
-    text_builder_free(&what);
 }
 
 void replog_step(void *self)
@@ -168,7 +160,6 @@ void replog_step(void *self)
 
 static void close_now(struct replog *log);
 static void maybe_begin(struct replog *log, uint64_t now_ms);
-static void on_io_closing(void *self);
 
 static void on_timer(uv_timer_t *timer)
 {
@@ -220,12 +211,6 @@ static void on_written(void *self, double seconds)
     if (log->observer.on_fsync != NULL) log->observer.on_fsync(log->observer.self, seconds);
 }
 
-static void on_apply_seconds(void *self, double seconds)
-{
-    struct replog *log = self;
-    if (log->observer.on_apply != NULL) log->observer.on_apply(log->observer.self, seconds);
-}
-
 /* ---- opening ---- */
 
 static int check_options(const struct replog_options *o, struct text_builder *why)
@@ -270,6 +255,7 @@ static struct replog *replog_new(uv_loop_t *loop, const struct replog_options *o
     log->on_applied = o->on_applied;
     log->on_peer_gone = o->on_peer_gone;
     log->on_fatal = o->on_fatal;
+    log->observer = o->observer;
     log->seen_role = REPLOG_FOLLOWER;
     replog_requests_init(log);
     return log;
@@ -288,12 +274,11 @@ static void keep_sending_snapshot(struct replog *log, struct raft_message *messa
 {
     struct raft *raft = &log->raft;
     if (raft->state != RAFT_LEADER || log->transport == NULL || !transport_is_sending_snapshot(log->transport, message->server_id)) return;
-    for (unsigned i = 0; i < raft->configuration.n; i++) {
-        struct raft_progress *progress = &raft->leader_state.progress[i];
-        if (raft->configuration.servers[i].id != message->server_id) continue;
-        progress->snapshot_last_send = raft->io->time(raft->io);
-        if (message->append_entries_result.rejected == progress->snapshot_index) message->append_entries_result.rejected++;
-    }
+    const struct raft_server *server = core_rules_server(raft, message->server_id);
+    if (server == NULL) return;
+    struct raft_progress *progress = &raft->leader_state.progress[server - raft->configuration.servers];
+    progress->snapshot_last_send = raft->io->time(raft->io);
+    if (message->append_entries_result.rejected == progress->snapshot_index) message->append_entries_result.rejected++;
 }
 
 static void on_transport_message(void *self, struct raft_message *message)
@@ -349,9 +334,7 @@ static void open_transport(struct replog *log, const struct replog_options *o)
 
 int replog_listen(struct replog *log, struct text_builder *why)
 {
-    int rc = log->is_listening ? 0 : transport_listen(log->transport, why);
-    log->is_listening = log->is_listening || rc == 0;
-    return rc;
+    return transport_listen(log->transport, why);
 }
 
 static int open_core(struct replog *log, const struct replog_options *o, struct text_builder *why)
@@ -360,13 +343,11 @@ static int open_core(struct replog *log, const struct replog_options *o, struct 
         .loop = log->loop, .directory = log->directory.log_path, .is_new = log->directory.is_new, .has_others = o->peers_count > 1 || o->is_joining,
         .file_bytes = o->log_file_bytes, .check_ms = o->check_ms == 0 ? CHECK_MS : o->check_ms,
         .seed = o->seed, .self = log, .send = on_send, .on_message = replog_peers_on_message, .on_step = replog_step, .on_fail = on_io_failed,
-        .on_closing = on_io_closing, .on_written = on_written, .on_scarce = on_scarce, .on_damage = on_damage,
+        .on_written = on_written, .on_scarce = on_scarce, .on_damage = on_damage,
     };
     int rc = log_io_open(&log->io, &io, why);
     if (rc != 0) return rc;
-    machine_glue_init(&log->glue, &log->raft, &o->machine);
-    log->glue.on_apply_seconds = on_apply_seconds;
-    log->glue.observer = log;
+    machine_glue_init(&log->glue, &log->raft, &o->machine, &log->observer);
     rc = raft_init(&log->raft, log_io_of_core(log->io), &log->glue.fsm, log->directory.node, own_address(o));
     if (rc != 0) {
         text_append_format(why, "the log in %s cannot be opened: %s", log->directory.path, log->raft.io->errmsg);
@@ -386,9 +367,7 @@ static int open_core(struct replog *log, const struct replog_options *o, struct 
 /* A group of one, into which the others are taken. */
 static int begin_group(struct replog *log, struct text_builder *why)
 {
-    struct raft_configuration configuration;
-    raft_configuration_init(&configuration);
-    INVARIANT(raft_configuration_add(&configuration, log->directory.node, log->raft.address, RAFT_VOTER) == 0);
+    struct raft_configuration configuration = configuration_of_one(log->directory.node, log->raft.address);
     int rc = raft_bootstrap(&log->raft, &configuration);
     raft_configuration_close(&configuration);
     if (rc != 0) text_append_format(why, "the log in %s cannot be begun: %s", log->directory.path, log->raft.io->errmsg);
@@ -411,11 +390,10 @@ static int start(struct replog *log, struct text_builder *why)
 /* What this node had acknowledged, and is gone, comes from the others; until then it must not vote. */
 static void tell_damage(struct replog *log)
 {
-    struct text_builder what = { 0 };
+    OWNED(text_builder) what = { 0 };
     bool votes = log_io_explain(log->io, &what);
     if (what.length > 0) log_event(EVENT_LOG_DAMAGED, "directory=%s damage=%s votes=%s", log_quote(log->directory.log_path),
                                    log_quote(text_builder_cstr(&what)), votes ? "true" : "false");
-    text_builder_free(&what);
 }
 
 static void start_timers(struct replog *log)
@@ -451,11 +429,10 @@ static bool is_first(const struct replog *log)
 
 static void maybe_begin(struct replog *log, uint64_t now_ms)
 {
-    struct text_builder why = { 0 };
+    OWNED(text_builder) why = { 0 };
     enum replog_beginning beginning = replog_members_beginning(log, now_ms);
     if (beginning == REPLOG_WAIT) return;
     if (start_core(log, beginning == REPLOG_BEGIN, &why) != 0) replog_fail(log, text_builder_cstr(&why));
-    text_builder_free(&why);
     replog_step(log);
 }
 
@@ -464,7 +441,6 @@ static void init_timers(struct replog *log)
     (void)uv_timer_init(log->loop, &log->timer);
     (void)uv_timer_init(log->loop, &log->ping_timer);
     failover_init(&log->failover, log->loop, &log->raft, log->io);
-    log->open_timers = 3;
 }
 
 static void replog_free(struct replog *log)
@@ -507,28 +483,25 @@ fail:
 
 /* ---- closing ---- */
 
-static void on_core_closed(struct raft *raft)
+static void on_timer_closed(uv_handle_t *handle)
 {
-    struct replog *log = container_of(raft, struct replog, raft);
+    struct replog *log = handle->data;
     void (*on_closed)(void *arg) = log->on_closed;
     void *arg = log->on_closed_arg;
+    if (--log->open_timers > 0) return;
     replog_free(log);
     if (on_closed != NULL) on_closed(arg);
 }
 
-static void on_timer_closed(uv_handle_t *handle)
+static void on_core_closed(struct raft *raft)
 {
-    struct replog *log = handle->data;
-    if (--log->open_timers == 0) log_io_finish_close(log->io);      /* ends in on_core_closed */
-}
-
-static void on_io_closing(void *self)
-{
-    struct replog *log = self;
-    log->timer.data = log->ping_timer.data = log->failover.timer.data = log;
-    uv_close((uv_handle_t *)&log->timer, on_timer_closed);
-    uv_close((uv_handle_t *)&log->ping_timer, on_timer_closed);
-    failover_close(&log->failover, on_timer_closed);
+    struct replog *log = container_of(raft, struct replog, raft);
+    uv_timer_t *timers[] = { &log->timer, &log->ping_timer, &log->failover.timer };
+    log->open_timers = ARRAY_COUNT(timers);
+    for (size_t i = 0; i < ARRAY_COUNT(timers); i++) {
+        timers[i]->data = log;
+        uv_close((uv_handle_t *)timers[i], on_timer_closed);
+    }
 }
 
 /* The core must have heard of everything that it sent before its io is closed. */
@@ -540,7 +513,8 @@ static void on_transport_closed(void *arg)
 
 static void close_now(struct replog *log)
 {
-    replog_requests_abandon(log);
+    replog_requests_expire(log, UINT64_MAX);
+    log->transfer.deadline_ms = 0;
     replog_requests_deliver(log);
     replog_transfer_step(log, uv_now(log->loop));
     (void)uv_timer_stop(&log->ping_timer);
@@ -589,14 +563,9 @@ void replog_status(const struct replog *log, struct replog_status *out)
         .is_damaged = log_io_is_damaged(log->io),
     };
     out->applied_term = core_rules_term_of(&log->raft, out->applied_index);
-    if (core_leader_id(log) != 0) out->leader_silent_ms = raft->io->time(raft->io) - raft->election_timer_start;
+    if (core_rules_leader(&log->raft) != 0) out->leader_silent_ms = raft->io->time(raft->io) - raft->election_timer_start;
     for (unsigned i = 0; i < raft->configuration.n && out->voters_count < LIMIT_RAFT_NODES_MAX; i++) {
         if (raft->configuration.servers[i].role != RAFT_VOTER) continue;
         out->voters[out->voters_count++] = transport_number(raft->configuration.servers[i].id);
     }
-}
-
-void replog_observe(struct replog *log, const struct replog_observer *observer)
-{
-    log->observer = observer == NULL ? (struct replog_observer){ 0 } : *observer;
 }

@@ -10,6 +10,7 @@
 #include "common/base/err.h"
 #include "common/base/limits.h"
 #include "common/base/text.h"
+#include "raft/status.h"
 
 struct replog;                                                         /* opaque: fields live in replog.c */
 
@@ -23,8 +24,6 @@ struct replog_machine {                                                /* borrow
     MUST_CHECK int (*restore)(void *self, struct bytes snapshot);      /* ERR_CORRUPT leaves self untouched */
 };
 
-enum replog_role { REPLOG_FOLLOWER, REPLOG_CANDIDATE, REPLOG_LEADER, REPLOG_SPARE };
-
 struct replog_peer {
     uint32_t id;                         /* from 1 */
     const char *address;                 /* "host:port" of the Raft port, numeric or a name; "" in a group of one */
@@ -34,6 +33,15 @@ struct replog_peer {
 struct replog_key {                      /* of the cluster: who has it is a member. Both parts are made from the secret */
     uint8_t name[8];                     /* public: which one it is */
     uint8_t key[32];
+};
+
+/* Seconds of the last operations for the histograms: fsync (entries handed to the disk until they are on it, the wait for entries in
+ * front of them included), commit (proposed to applied), apply. Each may be NULL. */
+struct replog_observer {
+    void *self;
+    void (*on_fsync)(void *self, double seconds);
+    void (*on_commit)(void *self, double seconds);
+    void (*on_apply)(void *self, double seconds);
 };
 
 struct replog_options {
@@ -55,6 +63,7 @@ struct replog_options {
     uint64_t seed;
     /* apply and restore may run inside replog_open already. machine.self goes to the callbacks below. */
     struct replog_machine machine;
+    struct replog_observer observer;
     /* Role, leader or term changed; called on the loop, after the change. A leader is announced only when its barrier is committed
      * and applied: from then on it may serve. May be NULL. */
     void (*on_change)(void *self);
@@ -68,42 +77,11 @@ struct replog_options {
     void (*on_fatal)(void *self, const char *what);                    /* NULL: the process is aborted */
 };
 
-struct replog_status {
-    uint32_t id;
-    enum replog_role role;               /* LEADER only after the first commit of its term */
-    uint32_t leader_id;                  /* 0: none known */
-    uint64_t leader_silent_ms;           /* since it was heard last; 0: it is this node, or none is known */
-    uint64_t term;
-    uint64_t commit_index;
-    uint64_t applied_index;
-    uint64_t applied_term;
-    uint64_t last_log_index;
-    uint64_t snapshot_index;
-    uint32_t voters[LIMIT_RAFT_NODES_MAX];
-    uint32_t voters_count;
-    uint64_t leader_changes;             /* seen by this node */
-    /* Everything is applied here that was committed when this process started. Before, the state may be as old as the last snapshot:
-     * a node alone cannot know how much of its log was committed. Stays true. */
-    bool is_caught_up;
-    bool is_damaged;                     /* a file on disk is: the next snapshot replaces it */
-};
-
-struct replog_peer_status {              /* of another member; match_index only on the leader */
-    uint32_t id;
-    uint64_t match_index;
-    uint64_t last_contact_ms;            /* since its last message; UINT64_MAX: none, or its process has ended since */
-    bool is_reachable;                   /* the last probe or message of this peer succeeded */
-    bool is_voter;
-};
-
 /* 0 or an error with a sentence in *why (caller owns): damaged or foreign directory, port in use. The caller owns *out.
  * After an error the loop must still run for the handles made so far, until it is idle or the process ends.
  * Ignores SIGPIPE for the process. */
 MUST_CHECK int replog_open(struct replog **out, uv_loop_t *loop, const struct replog_options *options, struct text_builder *why);
 
-/* status: 0 = applied here, with the machine's result and the entry's index; ERR_NOT_LEADER = certainly not appended by this
- * call; ERR_TIMEOUT = unknown. */
-typedef void (*replog_done_fn)(void *arg, int status, uint64_t index, int result);
 /* Copies command. ERR_TOO_BIG above LIMIT_COMMAND_BYTES_MAX, ERR_NOT_LEADER, ERR_CLOSED: then done never runs. Otherwise done
  * runs once, on the loop, never inside this call. */
 MUST_CHECK int replog_propose(struct replog *log, struct bytes command, uint32_t timeout_ms, replog_done_fn done, void *arg);
@@ -128,15 +106,6 @@ void replog_set_keys(struct replog *log, const struct replog_key *keys, unsigned
 /* Hands leadership to `to_id` (0: the follower that is furthest). done(0) when somebody else leads, ERR_TIMEOUT, ERR_NOT_LEADER,
  * ERR_BUSY (one is under way), ERR_INVALID (no such voter). NULL: nobody waits. Meanwhile proposals are refused with ERR_NOT_LEADER. */
 void replog_transfer(struct replog *log, uint32_t to_id, uint32_t timeout_ms, replog_done_fn done, void *arg);
-/* Seconds of the last operations for the histograms: fsync (entries handed to the disk until they are on it, the wait for entries in
- * front of them included), commit (proposed to applied), apply. Each may be NULL. */
-struct replog_observer {
-    void *self;
-    void (*on_fsync)(void *self, double seconds);
-    void (*on_commit)(void *self, double seconds);
-    void (*on_apply)(void *self, double seconds);
-};
-void replog_observe(struct replog *log, const struct replog_observer *observer);
 
 /* When most members of a group are gone for good: makes the node whose data directory this is a group of its own, with the entries that it has,
  * up to *index of *term. `address` is that of its Raft port; NULL: only looks. *damage gets a sentence if it has lost what it had acknowledged.

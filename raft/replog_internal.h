@@ -28,8 +28,6 @@ struct replog_contact {                  /* of the other member with this number
     bool has_greeted, is_blank;          /* blank: it belongs to no group */
     uint64_t heard_ms;                   /* loop time of its last message; 0: never, or its process has ended since */
     bool is_up;                          /* our connection to it stands */
-    bool is_pinging;
-    struct raft_io_send ping;
     raft_index told_index;               /* the commit index it was told at once: see replog_peers_tell_commit */
     bool is_telling;
     struct raft_io_send news;
@@ -68,7 +66,6 @@ struct replog {
     uint64_t waiting_since_ms;
     uint64_t all_blank_ms;               /* all founders have said that they belong to no group; 0: not yet */
     uint32_t founders;                   /* how many members the group that we began is to have; 0: it has a majority of them */
-    bool is_listening;
     uv_timer_t timer;                    /* deadlines, and what must not happen inside a caller's call */
     uv_timer_t ping_timer;
     unsigned open_timers;
@@ -122,7 +119,6 @@ bool replog_leads(const struct replog *log);                 /* announced */
 void replog_requests_init(struct replog *log);
 void replog_requests_deliver(struct replog *log);
 void replog_requests_expire(struct replog *log, uint64_t now_ms);
-void replog_requests_abandon(struct replog *log);            /* on close: all answers are ERR_TIMEOUT */
 void replog_transfer_step(struct replog *log, uint64_t now_ms);
 /* Calls replog_on_timer at `due_ms` of the loop's time, or earlier. */
 void replog_arm(struct replog *log, uint64_t due_ms);

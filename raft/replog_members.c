@@ -48,11 +48,6 @@ static void note(struct replog *log, raft_id peer, const struct greeting *greeti
     replog_arm(log, uv_now(log->loop));              /* that may decide who begins the group, or whom it takes in */
 }
 
-static bool is_in_group(const struct replog *log, raft_id peer)
-{
-    return replog_member_id(log, transport_number(peer)) == peer;
-}
-
 static bool is_known(const struct replog *log, uint32_t number)
 {
     return is_blank(log) || log->wanted[number].is_wanted || server_of(log, number) != NULL;
@@ -70,7 +65,7 @@ bool replog_members_on_greeting(void *self, raft_id peer, const char *address, s
         (void)snprintf(why, sizeof why, "coordinator %u was removed from the group: stop it", number);
     else if (!is_known(log, number))
         (void)snprintf(why, sizeof why, "coordinator %u is no member: add it by perun members add, or start it with --join", number);
-    else if (!theirs.is_blank && log->raft.state == RAFT_LEADER && !is_in_group(log, peer))
+    else if (!theirs.is_blank && log->raft.state == RAFT_LEADER && core_rules_server(&log->raft, peer) == NULL)
         (void)snprintf(why, sizeof why, "coordinator %u belongs to another group: empty its data directory, and it joins this one", number);
     if (why[0] != '\0') {
         bytes_buffer_append(answer, why, strlen(why));

@@ -29,26 +29,12 @@ bool replog_peers_on_message(void *self, const struct raft_message *message)
     return false;
 }
 
-static void on_pinged(struct raft_io_send *req, int status)
-{
-    (void)status;
-    container_of(req, struct replog_contact, ping)->is_pinging = false;
-}
-
-static void ping(struct replog *log, const struct raft_server *server)
-{
-    struct replog_contact *contact = replog_contact(log, server->id);
-    if (contact == NULL || contact->is_pinging || log->is_closing) return;
-    struct raft_message message = { .type = RAFT_IO_REQUEST_VOTE_RESULT, .server_id = server->id, .server_address = server->address };
-    contact->is_pinging = true;
-    log_io_send(log->io, &contact->ping, &message, on_pinged);
-}
-
 void replog_peers_ping(struct replog *log)
 {
     for (unsigned i = 0; i < log->raft.configuration.n; i++) {
         const struct raft_server *server = &log->raft.configuration.servers[i];
-        if (server->id != log->raft.id) ping(log, server);
+        struct raft_message ping = { .type = RAFT_IO_REQUEST_VOTE_RESULT, .server_id = server->id, .server_address = server->address };
+        if (server->id != log->raft.id) log_io_send(log->io, &(struct raft_io_send){ 0 }, &ping, NULL);
     }
 }
 

@@ -146,17 +146,6 @@ void replog_requests_expire(struct replog *log, uint64_t now_ms)
     }
 }
 
-void replog_requests_abandon(struct replog *log)
-{
-    LIST_EACH(node, &log->requests) {
-        struct request *request = container_of(node, struct request, node);
-        request->status = ERR_TIMEOUT;
-        list_remove(&request->node);
-        list_append(&log->finished, &request->node);
-    }
-    log->transfer.deadline_ms = 0;
-}
-
 /* ---- transfer of leadership ---- */
 
 static void on_transferred(struct raft_transfer *req)
@@ -204,7 +193,7 @@ void replog_transfer_step(struct replog *log, uint64_t now_ms)
 {
     struct replog_transfer *transfer = &log->transfer;
     if (transfer->done == NULL) return;
-    raft_id leader = log->raft.state == RAFT_FOLLOWER ? log->raft.follower_state.current_leader.id : 0;
+    raft_id leader = core_rules_leader(&log->raft);
     if (leader != 0 && leader != log->raft.id) {
         transfer_finish(log, 0);
     } else if (transfer->is_refused) {

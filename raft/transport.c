@@ -922,6 +922,7 @@ int transport_listen(struct transport *t, struct text_builder *why)
     char host[URL_HOST_BYTES];
     uint16_t port;
     struct sockaddr_storage address;
+    if (t->listener != NULL) return 0;
     if (t->bind == NULL) {
         text_append_cstr(why, "this node has no Raft port: start it with --raft-bind");
         return ERR_INVALID;

@@ -53,7 +53,7 @@ struct transport_options {
 };
 
 struct transport *transport_open(const struct transport_options *options);
-/* ERR_INVALID, ERR_IO: *why gets a sentence. Without, we dial and are not dialled. */
+/* ERR_INVALID, ERR_IO: *why gets a sentence. Without, we dial and are not dialled. Once it has worked it does nothing. */
 MUST_CHECK int transport_listen(struct transport *transport, struct text_builder *why);
 /* Begins to dial the peer of that number there, in turns with the address that it gives for itself when it dials us: it may have moved. "":
  * only that. Known ones get another address. */

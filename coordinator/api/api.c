@@ -159,10 +159,10 @@ static void on_refuse(void *self, struct http_request *http, struct text_builder
 {
     struct api *api = self;
     char request_id[API_REQUEST_ID_BYTES];
-    struct backend_status status = backend_status(api->backend);
+    struct replog_status status = backend_status(api->backend);
     api_request_id(http, &api->rng, request_id);
     text_append_format(extra_headers, "x-request-id: %s\r\nx-perun-node: %u\r\nx-perun-leader: %u\r\nx-perun-index: %llu\r\n", request_id,
-                       status.node_id, status.leader_id, (unsigned long long)status.applied_index);
+                       status.id, status.leader_id, (unsigned long long)status.applied_index);
     text_append_cstr(extra_headers, "access-control-allow-origin: *\r\n");
 }
 
@@ -220,9 +220,9 @@ uint64_t api_storage_free_bytes(const struct api *api)
 static void hand_over(struct api *api)
 {
     const struct backend *backend = api->backend;
-    struct backend_status status = backend_status(backend);
+    struct replog_status status = backend_status(backend);
     uint64_t now = clock_monotonic_ms();
-    if (status.role != BACKEND_LEADER || status.voters_count < 2 || now < api->hand_over_ms) return;
+    if (status.role != REPLOG_LEADER || status.voters_count < 2 || now < api->hand_over_ms) return;
     api->hand_over_ms = now + HAND_OVER_PAUSE_MS;
     backend->transfer(backend->self, 0, HAND_OVER_PAUSE_MS, NULL, NULL);
 }

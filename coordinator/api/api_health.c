@@ -10,7 +10,7 @@
 #define LOOP_LAG_MS_MAX 2000u
 
 /* Without a leader nobody notices a lost worker: the counts say nothing of now. */
-static const char *health_word(const struct control_counts *counts, const struct backend_status *status)
+static const char *health_word(const struct control_counts *counts, const struct replog_status *status)
 {
     if (!status->is_caught_up) return "not_ready";
     if (status->leader_id == 0) return "no_leader";
@@ -56,7 +56,7 @@ void api_health(struct request *req)
     struct json_writer *w = request_json(req);
     struct control_counts counts;
     const struct api *api = req->api;
-    struct backend_status status = backend_status(api->backend);
+    struct replog_status status = backend_status(api->backend);
     control_count(backend_control(api->backend), &counts);
     json_begin_object(w);
     json_field_cstr(w, "status", health_word(&counts, &status));
@@ -78,7 +78,7 @@ void api_health(struct request *req)
 
 void api_ready(struct request *req)
 {
-    struct backend_status status = backend_status(req->backend);
+    struct replog_status status = backend_status(req->backend);
     if (status.is_caught_up) request_respond(req, 200, TEXT("{\"status\":\"ready\",\"role\":\"coordinator\"}"));
     else request_respond(req, 503, TEXT("{\"status\":\"not_ready\",\"role\":\"coordinator\",\"reason\":\"Not caught up since the start\"}"));
 }
@@ -102,7 +102,7 @@ void api_livez(struct request *req)
 void api_readyz(struct request *req)
 {
     const struct api *api = req->api;
-    struct backend_status status = backend_status(req->backend);
+    struct replog_status status = backend_status(req->backend);
     char leader[24], applied[32];
     (void)snprintf(leader, sizeof leader, status.leader_id == 0 ? "none known" : "node %u", status.leader_id);
     (void)snprintf(applied, sizeof applied, "index %llu", (unsigned long long)status.applied_index);
@@ -116,19 +116,19 @@ void api_readyz(struct request *req)
 }
 
 /* ---- /raft/metrics ---- */
-static const char *state_word(const struct request *req, const struct backend_status *status)
+static const char *state_word(const struct request *req, const struct replog_status *status)
 {
     if (req->api->is_stopping) return "Shutdown";
     switch (status->role) {
-    case BACKEND_LEADER: return "Leader";
-    case BACKEND_CANDIDATE: return "Candidate";
-    case BACKEND_SPARE: return "Learner";
-    case BACKEND_FOLLOWER: return "Follower";
+    case REPLOG_LEADER: return "Leader";
+    case REPLOG_CANDIDATE: return "Candidate";
+    case REPLOG_SPARE: return "Learner";
+    case REPLOG_FOLLOWER: return "Follower";
     }
     UNREACHABLE();
 }
 
-static void put_applied(struct json_writer *w, const struct backend_status *status)
+static void put_applied(struct json_writer *w, const struct replog_status *status)
 {
     json_put_key(w, "last_applied");
     if (status->applied_index == 0) {
@@ -148,7 +148,7 @@ void api_raft_metrics(struct request *req)
 {
     OWNED(text_builder) voters = { 0 };
     struct json_writer *w = request_json(req);
-    struct backend_status status = backend_status(req->backend);
+    struct replog_status status = backend_status(req->backend);
     text_append_cstr(&voters, "voters ");
     for (uint32_t i = 0; i < status.voters_count; i++) text_append_format(&voters, "%s%u", i == 0 ? "" : ",", status.voters[i]);
     json_begin_object(w);

@@ -13,24 +13,24 @@
 #define ASK_LEADER_MS 1000u
 #define TRANSFER_MS 3000u
 
-static bool is_voter(const struct backend_status *status, uint32_t node_id)
+static bool is_voter(const struct replog_status *status, uint32_t node_id)
 {
     for (uint32_t i = 0; i < status->voters_count; i++)
         if (status->voters[i] == node_id) return true;
     return false;
 }
 
-static const struct backend_peer *find_peer(const struct backend_peer *peers, size_t count, uint32_t node_id)
+static const struct replog_peer_status *find_peer(const struct replog_peer_status *peers, size_t count, uint32_t node_id)
 {
     for (size_t i = 0; i < count; i++)
-        if (peers[i].node_id == node_id) return &peers[i];
+        if (peers[i].id == node_id) return &peers[i];
     return NULL;
 }
 
 /* ---- one member ---- */
 struct cluster_view {                    /* taken once for an answer */
-    struct backend_status status;
-    struct backend_peer peers[LIMIT_RAFT_NODES_MAX];
+    struct replog_status status;
+    struct replog_peer_status peers[LIMIT_RAFT_NODES_MAX];
     size_t peers_count;
     bool is_leader;
 };
@@ -40,20 +40,20 @@ static void look(const struct request *req, struct cluster_view *out)
     const struct backend *backend = req->backend;
     out->status = backend_status(req->backend);
     out->peers_count = backend->peers(backend->self, out->peers, ARRAY_COUNT(out->peers));
-    out->is_leader = out->status.role == BACKEND_LEADER;
+    out->is_leader = out->status.role == REPLOG_LEADER;
 }
 
-static uint64_t lag_of(const struct cluster_view *view, const struct backend_peer *peer)
+static uint64_t lag_of(const struct cluster_view *view, const struct replog_peer_status *peer)
 {
     return view->status.last_log_index > peer->match_index ? view->status.last_log_index - peer->match_index : 0;
 }
 
 static const char *member_word(const struct cluster_view *view, const struct request *req, uint32_t node_id)
 {
-    const struct backend_peer *peer = find_peer(view->peers, view->peers_count, node_id);
+    const struct replog_peer_status *peer = find_peer(view->peers, view->peers_count, node_id);
     const struct member *member = control_member(backend_control(req->backend), node_id);
     bool is_spare = member != NULL && member->is_spare;          /* it has nothing to catch up for */
-    if (node_id == req->backend->node_id) return view->status.role == BACKEND_SPARE && !is_spare ? "CATCHING_UP" : "HEALTHY";
+    if (node_id == req->backend->node_id) return view->status.role == REPLOG_SPARE && !is_spare ? "CATCHING_UP" : "HEALTHY";
     if (peer == NULL || !peer->is_reachable) return "UNREACHABLE";
     if ((!peer->is_voter && !is_spare) || (view->is_leader && lag_of(view, peer) > CATCHING_UP_ENTRIES)) return "CATCHING_UP";
     return "HEALTHY";
@@ -61,7 +61,7 @@ static const char *member_word(const struct cluster_view *view, const struct req
 
 static void put_positions(struct json_writer *w, const struct cluster_view *view, const struct request *req, uint32_t node_id)
 {
-    const struct backend_peer *peer = find_peer(view->peers, view->peers_count, node_id);
+    const struct replog_peer_status *peer = find_peer(view->peers, view->peers_count, node_id);
     bool is_self = node_id == req->backend->node_id;
     if (!view->is_leader || (peer == NULL && !is_self)) {
         json_field_null(w, "match_index");
@@ -167,7 +167,7 @@ static void on_leader_said(void *arg, const struct http_response *response)
 /* Only the leader knows log positions; without it the rest is told. */
 void api_members_list(struct request *req)
 {
-    struct backend_status status = backend_status(req->backend);
+    struct replog_status status = backend_status(req->backend);
     const struct backend *backend = req->backend;
     bool is_other = status.leader_id != 0 && status.leader_id != req->backend->node_id && !req->is_forwarded;
     const char *address = is_other ? backend->address(backend->self, status.leader_id) : NULL;
@@ -333,7 +333,7 @@ void api_member_remove(struct request *req)
 /* ---- POST /leader ---- */
 static bool poll_leader_is_another(struct request *req, bool is_late)
 {
-    struct backend_status status = backend_status(req->backend);
+    struct replog_status status = backend_status(req->backend);
     char body[96];
     bool is_another = status.leader_id != 0 && status.leader_id != req->backend->node_id;
     if (!is_another && !is_late) return false;
@@ -370,7 +370,7 @@ static void transfer(struct request *req, uint64_t index, int result)
 /* It was begun under the same key by the node `from`: done if another one leads now. */
 static bool resume_transfer(struct request *req, const char *from)
 {
-    struct backend_status status = backend_status(req->backend);
+    struct replog_status status = backend_status(req->backend);
     uint64_t node_id = 0;
     char body[96];
     if (from == NULL || (text_parse_u64(text_of(from), UINT32_MAX, &node_id) == 0 && node_id == req->backend->node_id)) return false;
@@ -415,7 +415,7 @@ void api_leader_transfer(struct request *req)
 }
 
 /* ---- GET /raft ---- */
-static void put_raft_node(struct json_writer *w, const struct request *req, const struct backend_status *status, uint32_t node_id)
+static void put_raft_node(struct json_writer *w, const struct request *req, const struct replog_status *status, uint32_t node_id)
 {
     const struct backend *backend = req->backend;
     json_begin_object(w);
@@ -429,7 +429,7 @@ static void put_raft_node(struct json_writer *w, const struct request *req, cons
 void api_raft(struct request *req)
 {
     const struct control *control = backend_control(req->backend);
-    struct backend_status status = backend_status(req->backend);
+    struct replog_status status = backend_status(req->backend);
     struct json_writer *w = request_json(req);
     json_begin_object(w);
     json_field_bool(w, "enabled", true);

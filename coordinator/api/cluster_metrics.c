@@ -158,20 +158,20 @@ static void collect_reports(struct api *api)
     gauge(api, NAME("reports_held"), "Reports of workers that the state does not show yet", counts.held);
 }
 
-static void collect_members(struct api *api, const struct backend_status *status)
+static void collect_members(struct api *api, const struct replog_status *status)
 {
-    struct backend_peer peers[LIMIT_RAFT_NODES_MAX];
+    struct replog_peer_status peers[LIMIT_RAFT_NODES_MAX];
     size_t count = api->backend->peers(api->backend->self, peers, ARRAY_COUNT(peers));
     double healthy = 1, behind = 0, unreachable = 0;
     metrics_remove_named(api->metrics, NAME("raft_peer_lag_entries"));
     for (size_t i = 0; i < count; i++) {
         uint64_t lag = status->last_log_index > peers[i].match_index ? status->last_log_index - peers[i].match_index : 0;
         char id[12];
-        (void)snprintf(id, sizeof id, "%u", peers[i].node_id);
+        (void)snprintf(id, sizeof id, "%u", peers[i].id);
         if (!peers[i].is_reachable) unreachable++;
-        else if (!peers[i].is_voter || (status->role == BACKEND_LEADER && lag > 1000)) behind++;
+        else if (!peers[i].is_voter || (status->role == REPLOG_LEADER && lag > 1000)) behind++;
         else healthy++;
-        if (status->role == BACKEND_LEADER)
+        if (status->role == REPLOG_LEADER)
             labelled(api, NAME("raft_peer_lag_entries"), "Entries that a member has not got yet", "peer", id, (double)lag);
     }
     labelled(api, NAME("members"), "Members, by status", "status", "HEALTHY", healthy);
@@ -179,18 +179,18 @@ static void collect_members(struct api *api, const struct backend_status *status
     labelled(api, NAME("members"), "Members, by status", "status", "UNREACHABLE", unreachable);
 }
 
-static double role_number(enum backend_role role)
+static double role_number(enum replog_role role)
 {
     switch (role) {
-    case BACKEND_FOLLOWER: return 0;
-    case BACKEND_CANDIDATE: return 1;
-    case BACKEND_LEADER: return 2;
-    case BACKEND_SPARE: return 3;
+    case REPLOG_FOLLOWER: return 0;
+    case REPLOG_CANDIDATE: return 1;
+    case REPLOG_LEADER: return 2;
+    case REPLOG_SPARE: return 3;
     }
     UNREACHABLE();
 }
 
-static void collect_raft(struct api *api, const struct backend_status *status)
+static void collect_raft(struct api *api, const struct replog_status *status)
 {
     gauge(api, NAME("raft_role"), "0 follower, 1 candidate, 2 leader, 3 spare", role_number(status->role));
     gauge(api, NAME("raft_term"), "Current term", (double)status->term);
@@ -222,7 +222,7 @@ static void collect_storage(struct api *api)
 
 void cluster_metrics_collect(struct api *api)
 {
-    struct backend_status status = backend_status(api->backend);
+    struct replog_status status = backend_status(api->backend);
     collect_objects(api);
     collect_troubles(api);
     collect_reports(api);

@@ -146,7 +146,7 @@ static void header_number(struct request *req, const char *name, uint64_t value)
 
 void request_add_common_headers(struct request *req)
 {
-    struct backend_status status = backend_status(req->backend);
+    struct replog_status status = backend_status(req->backend);
     if (!has_header(req, "x-request-id")) request_header(req, "x-request-id", req->request_id);
     header_number(req, "x-perun-node", req->backend->node_id);
     header_number(req, "x-perun-leader", status.leader_id);
@@ -240,8 +240,7 @@ void request_respond_as(struct request *req, unsigned status, const char *conten
 static uint64_t stale_since_ms(const struct request *req, unsigned status)
 {
     if (!is_read(req) || status != 200 || req->handler == NULL || (req->handler->flags & (ROUTE_LOCAL | ROUTE_PEER)) != 0) return 0;
-    struct backend_status known = backend_status(req->backend);
-    return known.leaderless_since_ms;
+    return backend_status(req->backend).leader_id == 0 ? req->backend->leaderless_since_ms : 0;
 }
 
 void request_respond(struct request *req, unsigned status, struct text json)
@@ -400,17 +399,17 @@ static void count_forward(const struct request *req, const char *result)
     count_result(req, "perun_cluster_forwarded_requests_total", "Requests sent on to the leader", result);
 }
 
-static void send_on(struct request *req, const struct backend_status *status, const char *address);
+static void send_on(struct request *req, const struct replog_status *status, const char *address);
 
 static bool poll_leader(struct request *req, bool is_late)
 {
-    struct backend_status status = backend_status(req->backend);
-    if (status.role == BACKEND_LEADER) {
+    struct replog_status status = backend_status(req->backend);
+    if (status.role == REPLOG_LEADER) {
         request_execute(req);
         return true;
     }
     const struct backend *backend = req->backend;
-    const char *address = status.leader_id == 0 || status.leader_id == status.node_id ? NULL : backend->address(backend->self, status.leader_id);
+    const char *address = status.leader_id == 0 || status.leader_id == status.id ? NULL : backend->address(backend->self, status.leader_id);
     if (address != NULL && !is_late) {
         send_on(req, &status, address);
         return true;
@@ -457,7 +456,7 @@ static void on_refused(struct request *req)
 /* ---- on the way there, and back ---- */
 static bool poll_applied_here(struct request *req, bool is_late)
 {
-    struct backend_status status = backend_status(req->backend);
+    struct replog_status status = backend_status(req->backend);
     bool is_applied = status.applied_index >= req->relayed_index;
     if (!is_applied && !is_late) return false;
     if (is_applied || req->held.status >= 300) send_held(req);
@@ -483,12 +482,12 @@ static void relay(struct request *req, const struct http_response *response)
  * goes on to answer what it began. */
 static bool is_leader_lost(const struct request *req)
 {
-    struct backend_status status = backend_status(req->backend);
-    struct backend_peer peers[LIMIT_RAFT_NODES_MAX];
+    struct replog_status status = backend_status(req->backend);
+    struct replog_peer_status peers[LIMIT_RAFT_NODES_MAX];
     if (status.leader_id == 0 || status.leader_id == req->forwarded_to) return false;
     size_t count = req->backend->peers(req->backend->self, peers, ARRAY_COUNT(peers));
     for (size_t i = 0; i < count; i++)
-        if (peers[i].node_id == req->forwarded_to) return !peers[i].is_reachable;
+        if (peers[i].id == req->forwarded_to) return !peers[i].is_reachable;
     return true;                                           /* removed */
 }
 
@@ -515,7 +514,7 @@ static void on_answer(void *arg, const struct http_response *response)
     }
 }
 
-static void send_on(struct request *req, const struct backend_status *status, const char *address)
+static void send_on(struct request *req, const struct replog_status *status, const char *address)
 {
     static const char *const names[] = { "x-api-key", "authorization", "traceparent", "if-match", "idempotency-key", "x-perun-passphrase" };
     OWNED(text_builder) url = { 0 };
@@ -622,14 +621,14 @@ void request_execute(struct request *req)
 /* Any other read takes the state as it is here, unless that is one of the past. */
 static bool poll_caught_up(struct request *req, bool is_late)
 {
-    struct backend_status status = backend_status(req->backend);
+    struct replog_status status = backend_status(req->backend);
     if (!status.is_caught_up && !is_late) return false;
     if (status.is_caught_up)
         req->handler->handle(req);
     else if (status.leader_id == 0)
-        request_fail(req, 503, "not_ready", "Node %u has started and knows no leader: more than half of the coordinators must run", status.node_id);
+        request_fail(req, 503, "not_ready", "Node %u has started and knows no leader: more than half of the coordinators must run", status.id);
     else
-        request_fail(req, 503, "not_ready", "Node %u has started and is still catching up with node %u", status.node_id, status.leader_id);
+        request_fail(req, 503, "not_ready", "Node %u has started and is still catching up with node %u", status.id, status.leader_id);
     return true;
 }
 

@@ -9,41 +9,10 @@
 #include "common/net/loop.h"
 #include "coordinator/control/command.h"
 #include "coordinator/sessions/auth.h"
+#include "raft/status.h"
 
 struct liveness;
 struct telemetry;
-
-enum backend_role { BACKEND_FOLLOWER, BACKEND_CANDIDATE, BACKEND_LEADER, BACKEND_SPARE };
-
-struct backend_status {
-    uint32_t node_id;
-    uint32_t leader_id;                /* 0: none known */
-    uint64_t leader_silent_ms;         /* since it was heard last; 0: it is this node, or none is known */
-    uint64_t leaderless_since_ms;      /* wall clock; 0: one is known */
-    enum backend_role role;            /* LEADER only when it may serve */
-    uint64_t term;
-    uint64_t commit_index;
-    uint64_t applied_index;
-    uint64_t applied_term;
-    uint64_t last_log_index;
-    uint64_t snapshot_index;
-    uint64_t leader_changes;
-    bool is_caught_up;                 /* applied what was committed when this process started */
-    bool is_damaged;                   /* a file of its log is, and is to be replaced */
-    uint32_t voters[LIMIT_RAFT_NODES_MAX];
-    uint32_t voters_count;
-};
-
-struct backend_peer {
-    uint32_t node_id;
-    uint64_t match_index;
-    uint64_t last_contact_ms;          /* UINT64_MAX: unknown */
-    bool is_reachable;
-    bool is_voter;
-};
-
-/* status: 0 = applied here, then result is what control_apply said; ERR_NOT_LEADER = nothing was done; ERR_TIMEOUT = unknown. */
-typedef void (*backend_done_fn)(void *arg, int status, uint64_t index, int result);
 
 struct backend_message {
     struct text topic, payload;
@@ -61,16 +30,17 @@ struct backend {
     struct telemetry *telemetry;
     uint32_t node_id;
     uint64_t started_ms;               /* monotonic */
+    uint64_t leaderless_since_ms;      /* wall clock; 0: one is known */
     char *own_url;                     /* for workers and other coordinators */
     struct auth_keys keys;             /* of clients and workers */
     struct auth_peer_keys peer_keys;   /* of other coordinators */
     /* Something about workers or coordinators became known: everything looks at the state again, at the next turn of the loop. */
     void (*wake)(void *self);
     /* An error means that done never runs; otherwise it runs once, never inside this call. Borrows command for the call. */
-    MUST_CHECK int (*propose)(void *self, const struct command *command, uint32_t timeout_ms, backend_done_fn done, void *arg);
-    MUST_CHECK int (*barrier)(void *self, uint32_t timeout_ms, backend_done_fn done, void *arg);
-    void (*status)(void *self, struct backend_status *out);
-    size_t (*peers)(void *self, struct backend_peer *out, size_t out_max);       /* the other members; exact on the leader only */
+    MUST_CHECK int (*propose)(void *self, const struct command *command, uint32_t timeout_ms, replog_done_fn done, void *arg);
+    MUST_CHECK int (*barrier)(void *self, uint32_t timeout_ms, replog_done_fn done, void *arg);
+    void (*status)(void *self, struct replog_status *out);
+    size_t (*peers)(void *self, struct replog_peer_status *out, size_t out_max);       /* the other members; exact on the leader only */
     /* URL of a member, from the replicated list, before that from the command line; NULL if unknown. Borrowed for the turn. */
     const char *(*address)(void *self, uint32_t node_id);
     const struct control *(*control)(void *self);
@@ -82,12 +52,12 @@ struct backend {
     MUST_CHECK int (*backup)(void *self, const char *passphrase, void (*done)(void *arg, struct bytes file), void *arg);
     /* What programs would do with some messages (coordinator/trial.h). Borrows *trial for the call. An error means that done never runs. */
     MUST_CHECK int (*trial)(void *self, const struct backend_trial *trial, void (*done)(void *arg, struct text answer), void *arg);
-    void (*transfer)(void *self, uint32_t to_id, uint32_t timeout_ms, backend_done_fn done, void *arg);
+    void (*transfer)(void *self, uint32_t to_id, uint32_t timeout_ms, replog_done_fn done, void *arg);
 };
 
-static inline struct backend_status backend_status(const struct backend *backend)
+static inline struct replog_status backend_status(const struct backend *backend)
 {
-    struct backend_status status;
+    struct replog_status status;
     backend->status(backend->self, &status);
     return status;
 }
@@ -97,7 +67,7 @@ static inline const struct control *backend_control(const struct backend *backen
 }
 static inline bool backend_is_leader(const struct backend *backend)
 {
-    return backend_status(backend).role == BACKEND_LEADER;
+    return backend_status(backend).role == REPLOG_LEADER;
 }
 /* Of another node that leads; NULL: none is known. Borrowed for the turn. */
 static inline const char *backend_leader_url(const struct backend *backend, uint32_t *leader)

@@ -42,10 +42,10 @@ int peer_url_parse(const char *source, char **out, char **raft_address, const ch
 
 static bool has_raft_connection(const struct backend *backend, uint32_t node_id)
 {
-    struct backend_peer peers[LIMIT_RAFT_NODES_MAX];
+    struct replog_peer_status peers[LIMIT_RAFT_NODES_MAX];
     size_t count = backend->peers(backend->self, peers, ARRAY_COUNT(peers));
     for (size_t i = 0; i < count; i++)
-        if (peers[i].node_id == node_id) return peers[i].is_reachable;
+        if (peers[i].id == node_id) return peers[i].is_reachable;
     return false;
 }
 

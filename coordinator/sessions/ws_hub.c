@@ -89,7 +89,7 @@ static void tell_closed(struct ws_hub *hub, const char *worker_id, uint64_t sess
 /* ---- is there a leader? ---- */
 static void look_for_leader(struct ws_hub *hub, uint64_t now)
 {
-    struct backend_status status = backend_status(hub->backend);
+    struct replog_status status = backend_status(hub->backend);
     if (status.leader_id == 0) return;
     hub->leader_known_ms = now;
     hub->leader_heard_ms = now - status.leader_silent_ms;

@@ -8,7 +8,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.process import wait_until
 from tests.process.members_test import names, write
 
-WRITTEN = {f"n{number}" for number in range(20)}
+WRITTEN = [f"n{number}" for number in range(20)]
 
 
 def newest_log(folder):
@@ -71,13 +71,14 @@ def test_nothing_acknowledged_is_lost(damage, outcome, words):
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
         hurt, sound, away = cluster.coordinators
         older = cluster.folder / "older"
-        wait_until(lambda: len({c.raft()["last_applied"]["index"] for c in cluster.coordinators}) == 1, 30, "all to know that all vote")
+        write(cluster, "first")
+        wait_until(lambda: all(names(c) == {"first"} for c in cluster.coordinators), 30, "all to know that all vote")
         hurt.kill()
         shutil.copytree(hurt.data_dir, older)
         away.kill()
         hurt.start()
-        for number in range(len(WRITTEN)):
-            write(cluster, f"n{number}")
+        for name in WRITTEN:
+            write(cluster, name)
         hurt.kill()
         sound.kill()
         damage(hurt.data_dir, older)
@@ -92,4 +93,4 @@ def test_nothing_acknowledged_is_lost(damage, outcome, words):
             hurt.start(wait=False)
         sound.start()
         for coordinator in cluster.coordinators:
-            wait_until(lambda c=coordinator: names(c) == WRITTEN, 60, f"all writes on {coordinator.name}")
+            wait_until(lambda c=coordinator: names(c) == {"first", *WRITTEN}, 60, f"all writes on {coordinator.name}")

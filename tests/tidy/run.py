@@ -24,7 +24,7 @@ LAYERS = {
     "common/net": ["common/json", "common/base"],
     "raft": ["common/base"],
     "coordinator/control": ["common/json", "common/base"],
-    "coordinator/sessions": ["coordinator/control", "common/wire", "common/net", "common/json", "common/base"],
+    "coordinator/sessions": ["coordinator/control", "raft", "common/wire", "common/net", "common/json", "common/base"],
     "coordinator/api": ["coordinator/control", "coordinator/sessions", "common/wire", "common/vpl", "common/net", "common/json", "common/base"],
     "coordinator": ["coordinator/api", "coordinator/sessions", "coordinator/control", "raft", "worker/engine", "common/net", "common/wire", "common/json",
                     "common/base"],
@@ -40,6 +40,7 @@ LAYERS = {
 # The includes of a folder that is named with its files only: cli sees the composition roots, not what is behind them.
 ONLY_FILES = {("cli", "coordinator"): {"coordinator/node.h", "coordinator/options.def", "coordinator/options.h"},
               ("cli", "worker"): {"worker/node.h", "worker/options.def", "worker/options.h"},
+              ("coordinator/sessions", "raft"): {"raft/status.h"},
               ("coordinator", "worker/engine"): {"worker/engine/explanation.h"},
               ("worker/api", "worker/host"): {"worker/host/host.h"},
               ("worker/engine", "common/vpl"): {"common/vpl/program.h", "common/vpl/opcodes.def", "common/vpl/builtins.def",

@@ -26,10 +26,10 @@ struct desk {
     int status;
 };
 
-static void status(void *self, struct backend_status *out)
+static void status(void *self, struct replog_status *out)
 {
     uint32_t leader = ((const struct desk *)self)->leader;
-    *out = (struct backend_status){ .node_id = 1, .leader_id = leader, .role = leader == 1 ? BACKEND_LEADER : BACKEND_FOLLOWER };
+    *out = (struct replog_status){ .id = 1, .leader_id = leader, .role = leader == 1 ? REPLOG_LEADER : REPLOG_FOLLOWER };
 }
 
 static const char *url_of(void *self, uint32_t node_id)
@@ -38,7 +38,7 @@ static const char *url_of(void *self, uint32_t node_id)
     return ((const struct desk *)self)->url;
 }
 
-static int propose(void *self, const struct command *command, uint32_t timeout_ms, backend_done_fn done, void *arg)
+static int propose(void *self, const struct command *command, uint32_t timeout_ms, replog_done_fn done, void *arg)
 {
     (void)command, (void)timeout_ms, (void)done, (void)arg;
     ((struct desk *)self)->proposals++;

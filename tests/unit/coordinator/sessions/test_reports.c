@@ -9,7 +9,7 @@
 
 struct proposal {
     struct command *command;
-    backend_done_fn done;
+    replog_done_fn done;
     void *arg;
 };
 
@@ -24,13 +24,13 @@ struct desk {
     uint64_t now_ms;
 };
 
-static void status(void *self, struct backend_status *out)
+static void status(void *self, struct replog_status *out)
 {
     (void)self;
-    *out = (struct backend_status){ .node_id = 1, .leader_id = 1, .role = BACKEND_LEADER };
+    *out = (struct replog_status){ .id = 1, .leader_id = 1, .role = REPLOG_LEADER };
 }
 
-static int propose(void *self, const struct command *command, uint32_t timeout_ms, backend_done_fn done, void *arg)
+static int propose(void *self, const struct command *command, uint32_t timeout_ms, replog_done_fn done, void *arg)
 {
     struct desk *desk = self;
     struct bytes_buffer encoded = { 0 };
