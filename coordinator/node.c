@@ -33,19 +33,12 @@ static void stop_if_too_old(int rc)
     _exit(1);
 }
 
-static void tell_divergence(struct control *control)
-{
-    if (!control->check.is_diverged) return;
-    control->check.is_diverged = false;
-    log_event(EVENT_STATE_DIVERGED, "index=%" PRIu64, control->check.index);
-}
-
 static int on_apply(void *self, uint64_t index, struct bytes command)
 {
     struct node *node = self;
     int result = control_apply_bytes(node->control, index, command);
     stop_if_too_old(result);
-    tell_divergence(node->control);
+    node_state_check_applied(node, index);
     return result;
 }
 

@@ -6,9 +6,6 @@
 #include "coordinator/node_internal.h"
 
 #define DUTY_TIMEOUT_MS 2000u
-#define CHECK_ENTRIES 1000u              /* between two comparisons of the states, and more for each pipeline: hashing one takes about 10 us, */
-#define CHECK_ENTRIES_EACH 10u
-#define CHECK_PIPELINES_MAX 1000u        /* during which the loop stands still */
 
 static bool is_same(const char *a, const char *b)
 {
@@ -68,19 +65,6 @@ static struct command *format_raised(struct node *node)
     if (control->members_count == 0 || common <= control->format) return NULL;
     struct command *command = command_new(COMMAND_FORMAT_RAISED, clock_wall_ms(), node->config.id);
     command->format_raised.format = common;
-    return command;
-}
-
-static struct command *state_checked(struct node *node)
-{
-    const struct control *control = node->control;
-    const struct state_check *check = &control->check;
-    uint64_t pipelines = control->instances.count;
-    bool is_to_compare = check->index != 0 && !check->is_compared;
-    bool is_due = pipelines <= CHECK_PIPELINES_MAX && control->applied_index >= check->index + CHECK_ENTRIES + CHECK_ENTRIES_EACH * pipelines;
-    if (control->format < 2 || control->members_count < 2 || (!is_to_compare && !is_due)) return NULL;
-    struct command *command = command_new(COMMAND_STATE_CHECKED, clock_wall_ms(), node->config.id);
-    if (is_to_compare) command->state_checked = (struct command_state_checked){ .index = check->index, .hash = check->hash };
     return command;
 }
 
@@ -167,7 +151,7 @@ void node_duties(struct node *node)
         for (uint32_t i = 0; i < node->config.peers_count; i++) propose_duty(node, founder_put(node, &status, &node->config.peers[i]));
         propose_duty(node, scaling_seeded(node));
         propose_duty(node, format_raised(node));
-        propose_duty(node, state_checked(node));
+        propose_duty(node, node_state_check_next(node));
     }
     put_own_member(node);
 }

@@ -1,7 +1,9 @@
-/* The parts of a running coordinator; shared by node.c (life), node_backend.c (wiring) and node_duties.c (what a leader owes). */
+/* The parts of a running coordinator; shared by node.c (life), node_backend.c (wiring), node_duties.c (what a leader owes) and
+ * node_state_check.c. */
 #pragma once
 
 #include "common/base/metrics.h"
+#include "common/base/process_copy.h"
 #include "coordinator/api/api.h"
 #include "coordinator/control/liveness.h"
 #include "coordinator/node_config.h"
@@ -14,11 +16,21 @@
 #include "coordinator/sessions/ws_hub.h"
 #include "raft/replog.h"
 
+struct node_hash {                     /* of the own state, at a mark in the log */
+    uint64_t index, value;
+    bool is_under_way;
+    bool is_ready;                     /* and not yet compared with the leader's */
+    struct process_copy copy;
+    uv_work_t work;
+    struct bytes_buffer written;
+};
+
 struct node {
     struct node_config config;
     struct net_loop *loop;
     struct metrics *metrics;
     struct control *control;
+    struct node_hash hash;
     struct liveness liveness;
     struct telemetry telemetry;
     struct replog *log;                /* NULL once it is being closed */
@@ -54,3 +66,5 @@ void node_free(struct node *node);                 /* after the loop has run to 
 void node_backend_fill(struct node *node);         /* once the loop is open */
 void node_wake(struct node *node);                 /* everything looks again at the next turn of the loop */
 void node_duties(struct node *node);
+void node_state_check_applied(struct node *node, uint64_t index);          /* after each entry, before the next one */
+struct command *node_state_check_next(const struct node *node);            /* for the leader to propose; NULL: nothing */

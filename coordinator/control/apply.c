@@ -98,12 +98,12 @@ static int apply_state_checked(struct change *change, const struct command_state
 {
     struct state_check *check = &change->c->check;
     if (cmd->index == 0) {
-        *check = (struct state_check){ .index = change->index, .hash = control_hash(change->c) };
+        *check = (struct state_check){ .index = change->index };
         return 0;
     }
     if (cmd->index != check->index) return ERR_STALE;             /* started since */
-    check->is_compared = true;
-    check->is_diverged = cmd->hash != check->hash;
+    check->has_leader_hash = true;
+    check->leader_hash = cmd->hash;
     return 0;
 }
 

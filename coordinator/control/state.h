@@ -292,11 +292,11 @@ struct scaling_policy {
     char *webhook_url;                 /* NULL: none */
 };
 
-/* Equal commands must give equal states. What this coordinator knows about that is not part of the state. */
+/* Equal commands must give equal states: the last mark at which they are hashed (coordinator/node_state_check.c). Not part of the state. */
 struct state_check {
     uint64_t index;                    /* 0: none since the start */
-    uint64_t hash;
-    bool is_compared, is_diverged;
+    uint64_t leader_hash;
+    bool has_leader_hash;
 };
 
 struct control {

@@ -1,5 +1,8 @@
 """Twenty writes are on two disks of three, and one of these is damaged. It comes back together with the coordinator that never had them: they are
-a majority, and must not be one."""
+a majority, and must not be one. And a state that is damaged in memory."""
+import os
+import pathlib
+import re
 import shutil
 
 import pytest
@@ -7,6 +10,7 @@ import pytest
 from tests.harness.cluster import Cluster
 from tests.harness.process import wait_until
 from tests.process.members_test import names, write
+from tests.process.versions_test import write_past_a_comparison
 
 WRITTEN = [f"n{number}" for number in range(20)]
 
@@ -94,3 +98,33 @@ def test_nothing_acknowledged_is_lost(damage, outcome, words):
         sound.start()
         for coordinator in cluster.coordinators:
             wait_until(lambda c=coordinator: names(c) == {"first", *WRITTEN}, 60, f"all writes on {coordinator.name}")
+
+
+def turn_memory(process, old, new):
+    """Wherever `old` is in what a process that stands still has allocated."""
+    areas = [line.split() for line in pathlib.Path(f"/proc/{process.pid}/maps").read_text().splitlines()]
+    with open(f"/proc/{process.pid}/mem", "r+b", buffering=0) as memory:
+        for begin, end in ([int(at, 16) for at in area[0].split("-")] for area in areas if area[1] == "rw-p" and area[5:] in ([], ["[heap]"])):
+            for found in re.finditer(old, os.pread(memory.fileno(), min(end - begin, 2**24), begin)):
+                os.pwrite(memory.fileno(), new, begin + found.start())
+
+
+def test_a_coordinator_whose_state_is_not_that_of_the_others_says_so():
+    with Cluster(coordinators=3, workers=0, broker=False) as cluster:
+        spec = {"name": "turned", "connector_type": "console", "description": "as it was written"}
+        wait_until(lambda: cluster.api().post("connectors", spec).taken(), 30, "a connector")
+        wait_until(lambda: all(names(c) == {"turned"} for c in cluster.coordinators), 30, "the connector everywhere")
+        leader = cluster.wait_leader()
+        hurt = next(c for c in cluster.coordinators if c is not leader)
+        hurt.process.freeze()            # so that nothing is freed between reading and writing
+        turn_memory(hurt.process, b"as it was written", b"as a bug makes it")
+        hurt.process.thaw()
+
+        def is_said():
+            return [c for c in cluster.coordinators if any(" state_diverged " in line for line in c.process.lines)]
+        write_past_a_comparison(cluster)
+        said = wait_until(is_said, 30, "state_diverged")
+        assert said == [hurt] or cluster.leader() is not leader          # if that one came to lead, the others differ from it
+        for coordinator in cluster.coordinators:
+            coordinator.process.stop()
+            coordinator.process.lines.clear()                            # the end of a cluster takes such a line for a fault

@@ -8,7 +8,7 @@ from tests.harness.load import Sink, Source, compare
 from tests.harness.process import wait_until
 from tests.process.conftest import deploy_filters, filter_program
 
-COMPARED_ENTRIES = 1100                  # among so many entries of the log all members compare their states (node_duties.c)
+COMPARED_ENTRIES = 1100                  # among so many entries of the log all members compare their states (node_state_check.c)
 WRITERS = 20
 
 
@@ -18,8 +18,7 @@ def replace(coordinator, path):
     coordinator.start(wait=False)
 
 
-def compare_states(cluster):
-    """All members go on, and say `state_diverged` if they differ: that fails the test when its cluster ends. Returns what is stored."""
+def write_past_a_comparison(cluster):
     leader = cluster.wait_leader()
 
     def write(writer):
@@ -30,6 +29,11 @@ def compare_states(cluster):
             wait_until(lambda: cluster.api().put(f"connectors/c{writer}", spec).taken(), 30, "a write")
     with ThreadPoolExecutor(WRITERS) as pool:
         list(pool.map(write, range(WRITERS)))
+
+
+def compare_states(cluster):
+    """All members go on, and say `state_diverged` if they differ: that fails the test when its cluster ends."""
+    write_past_a_comparison(cluster)
     stored = cluster.api().get("connectors?limit=1000").json["connectors"]
     for coordinator in cluster.coordinators:
         wait_until(lambda c=coordinator: c.api.get("connectors?limit=1000").json["connectors"] == stored, 30, f"the last write on {coordinator.name}")

@@ -96,27 +96,15 @@ static int check_state(struct control *c, uint64_t index, uint64_t checked, uint
     return rc;
 }
 
-TEST(a_state_that_is_not_the_leaders_is_noticed)
+TEST(the_hash_of_the_leader_counts_for_the_last_mark_only)
 {
-    struct world w;
-    struct bytes_buffer snapshot = { 0 };
-    world_init(&w);
-    CHECK_INT(put_member(&w, 1, false), 0);
-    control_snapshot(w.control, &snapshot);
-    struct control *other = control_new();
-    CHECK_INT(control_restore(other, bytes_buffer_view(&snapshot)), 0);
-    for (uint64_t index = 10; index < 14; index += 2) {
-        CHECK(check_state(w.control, index, 0, 0) == 0 && check_state(other, index, 0, 0) == 0);
-        uint64_t hash = w.control->check.hash;
-        CHECK(check_state(w.control, index + 1, index, hash) == 0 && check_state(other, index + 1, index, hash) == 0);
-        CHECK(w.control->check.is_compared && !w.control->check.is_diverged);
-        CHECK_INT(other->check.is_diverged, index != 10);
-        other->members[0].format++;                          /* as a bug would */
-    }
-    CHECK_INT(check_state(other, 14, 10, 0), ERR_STALE);     /* it has not hashed that one */
-    control_free(other);
-    bytes_buffer_free(&snapshot);
-    world_free(&w);
+    struct control *c = control_new();
+    CHECK(check_state(c, 10, 0, 0) == 0 && check_state(c, 11, 10, 77) == 0);
+    CHECK(c->check.index == 10 && c->check.has_leader_hash && c->check.leader_hash == 77);
+    CHECK_INT(check_state(c, 12, 0, 0), 0);
+    CHECK_INT(check_state(c, 13, 10, 77), ERR_STALE);
+    CHECK(c->check.index == 12 && !c->check.has_leader_hash);
+    control_free(c);
 }
 
 static int change_leader(struct world *w, uint32_t node, uint64_t term)
