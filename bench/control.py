@@ -2,6 +2,7 @@
 
 What is written is a connector by PUT, and a key through etcd's own HTTP API, both with their default settings."""
 import asyncio
+import concurrent.futures
 import contextlib
 import json
 import os
@@ -25,6 +26,7 @@ SLICE_S = 2
 CONNECTIONS = 128                        # of those who write together
 WRITES_S, PENDING_MAX = 500, 200
 NAME = "bench"
+ETCD_EVERY = 5                           # of the leaders that are ended: each of its elections takes a second or more
 
 # Eight digits are base64, too, which etcd wants.
 WRK = """
@@ -121,16 +123,22 @@ class Etcd:
         return b'"true"' in member.api.get("/health").body
 
 
-def sync_us(folder, count=200):
+def sync_us(folder, name="probe", count=200):
     """What this disk takes to keep 4 KiB, the least that a commit can take."""
     values = []
-    with open(pathlib.Path(folder) / "probe", "wb") as file:
+    with open(pathlib.Path(folder) / name, "wb") as file:
         for _ in range(count):
             began = time.monotonic()
             os.pwrite(file.fileno(), b"x" * 4096, 0)
             os.fdatasync(file.fileno())
             values.append((time.monotonic() - began) * 1e6)
     return values
+
+
+def sync_together_us(folder):
+    """The same while two others do it, too: here all three members have one disk."""
+    with concurrent.futures.ThreadPoolExecutor(3) as pool:
+        return sum(pool.map(lambda n: sync_us(folder, f"probe{n}"), range(3)), [])
 
 
 def processor_s(group):
@@ -152,12 +160,16 @@ def write_for(group, connections, seconds):
 
 
 def commands(folder, seconds):
-    """What the log does without the API around it: three processes, 1,024 commands of 256 bytes always under way."""
+    """What the log does without the API around it: three processes, commands of 256 bytes; 1,024 always under way, and one."""
     subprocess.run(["cmake", "--build", "build/release", "--target", "bench_raft"], cwd=ROOT, check=True, stdout=subprocess.DEVNULL)
     found = pathlib.Path(folder) / "commands.json"
-    subprocess.run([ROOT / "build/release/bench_raft", "--pipelined", "1024", "--rounds", str(seconds), "--json", found], check=True)
-    counted = json.loads(found.read_text())
-    return [{"name": "log_commands_s.p50", "value": counted["p50"], "unit": "1/s", "n": counted["n"], "gate_minimum": 20000}]
+
+    def per_second(under_way):
+        subprocess.run([ROOT / "build/release/bench_raft", "--pipelined", str(under_way), "--rounds", str(seconds), "--json", found], check=True)
+        return json.loads(found.read_text())
+    many, one = per_second(1024), per_second(1)
+    return [{"name": "log_commands_s.p50", "value": many["p50"], "unit": "1/s", "n": many["n"], "gate_minimum": 20000},
+            {"name": "log_commit_us.mean", "value": 1e6 / one["p50"], "unit": "us", "n": one["n"]}]
 
 
 def beside(name, ours, theirs, unit, gate=None, **more):
@@ -181,6 +193,8 @@ def commits(groups, rounds):
     sync = quantile([quantile(v, 0.5) for v in syncs], 0.5)
     rows = [{"name": f"fdatasync_us.{label}", "value": quantile([us for v in syncs for us in v], q), "unit": "us", "n": sum(map(len, syncs))}
             for label, q in (("p50", 0.5), ("p99", 0.99))]
+    shared = sync_together_us(perun.folder)
+    rows.append({"name": "fdatasync_of_three_at_once_us.p50", "value": quantile(shared, 0.5), "unit": "us", "n": len(shared)})
 
     def of(found, key):
         return [[r[key] for r in found[g]] for g in groups]
@@ -269,8 +283,8 @@ def without_leader(groups, repetitions):
     rows = []
     for how, name, gates in ((signal.SIGKILL, "leader_killed_ms", {"p50": 30, "p99": 150}), (signal.SIGTERM, "leader_stopped_ms", {"p99": 50})):
         found = {g: [] for g in groups}
-        for _ in range(repetitions):
-            for group in groups:
+        for number in range(repetitions):
+            for group in groups if number % ETCD_EVERY == 0 else groups[:1]:
                 found[group].append(gap_ms(group, how))
         perun, etcd = groups
         rows += [*stats(name, found[perun], "ms", gates), *stats(f"{name}.etcd", found[etcd], "ms")]
@@ -319,16 +333,24 @@ def memory(count=10_000, workers=100):
         return [{"name": "coordinator_rss_mib", "value": cluster.coordinators[0].process.rss_bytes() / 2**20, "unit": "MiB", "n": count, "gate": 128}]
 
 
-def run(quick, minutes=None):
+def run(quick, minutes=None, only=None):
     groups, counts = (Perun(), Etcd()), QUICK if quick else COUNTS
+    parts = {"log": lambda: commands(groups[0].folder, counts["commands_s"]),
+             "commits": lambda: commits(groups, counts["rounds"]),
+             "failover": lambda: without_leader(groups, counts["kills"]),
+             "restart": lambda: restarts(groups, counts["restarts"]),
+             "steady": lambda: [row for group in groups for row in steady(group, minutes or counts["minutes"])],
+             "memory": memory}
+    if unknown := set(only or ()) - set(parts):
+        raise SystemExit(f"control has no part {', '.join(sorted(unknown))}: it has {', '.join(parts)}")
+
+    def measure(*names):
+        return [row for name in names if not only or name in only for row in parts[name]()]
     with contextlib.ExitStack() as stack:
-        rows = commands(groups[0].folder, counts["commands_s"])
         for group in groups:
             stack.callback(group.stop)
-            group.start()
-        rows += commits(groups, counts["rounds"])
-        rows += without_leader(groups, counts["kills"])
-        rows += restarts(groups, counts["restarts"])
+        rows = measure("log")
         for group in groups:
-            rows += steady(group, minutes or counts["minutes"])
-    return rows + memory()
+            group.start()
+        rows += measure("commits", "failover", "restart", "steady")
+    return rows + measure("memory")

@@ -309,7 +309,7 @@ static int open_log(struct node *node, struct text_builder *why)
         .is_joining = node->config.is_joining,
         .bind = node->config.raft_bind, .keys = node->config.secret.raft,
         .keys_count = node->config.secret.count, .directory = o->ephemeral ? NULL : o->data_dir, .heartbeat_ms = (uint32_t)o->raft_heartbeat_ms,
-        .election_ms = (uint32_t)o->raft_election_ms, .seed = rng_next(&node->rng),
+        .election_ms = (uint32_t)o->raft_election_ms, .snapshot_threshold = (uint32_t)o->raft_snapshot_entries, .seed = rng_next(&node->rng),
         .machine = { .self = node, .apply = on_apply, .snapshot = on_snapshot, .restore = on_restore },
         .observer = { .self = node, .on_fsync = on_fsync_seen, .on_commit = on_commit_seen, .on_apply = on_apply_seen },
         .on_change = on_log_change, .on_applied = on_log_change, .on_peer_gone = on_peer_gone, .on_fatal = on_fatal }, why);

@@ -126,6 +126,7 @@ static const char *times_problem(const struct coordinator_options *o)
     if (o->rebalance_after < 0 || o->rebalance_after > LIMIT_OPTION_SECONDS_MAX) return "--rebalance-after must be from 0 to 2592000";
     if (o->ping_interval_ms < 10 || o->ping_interval_ms > 60000) return "--ping-interval-ms must be from 10 to 60000";
     if (o->ping_misses == 0 || o->ping_misses > 1000) return "--ping-misses must be from 1 to 1000";
+    if (o->raft_snapshot_entries == 0 || o->raft_snapshot_entries > 1000000) return "--raft-snapshot-entries must be from 1 to 1000000";
     if (o->raft_heartbeat_ms == 0 || o->raft_heartbeat_ms > 10000) return "--raft-heartbeat-ms must be from 1 to 10000";
     if (o->raft_election_ms < 5 * o->raft_heartbeat_ms || o->raft_election_ms > 60000)
         return "--raft-election-ms must be at least 5 times --raft-heartbeat-ms, and at most 60000";

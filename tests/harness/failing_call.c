@@ -1,10 +1,11 @@
 /* Loaded in front of a process (LD_PRELOAD): the FAIL_AT-th call of the kind FAIL_CALL fails, once, and says so. Calls are counted from main on; what is
- * written to files, sent on sockets and opened are different kinds. */
+ * written to files, sent on sockets and opened are different kinds. FAIL_AT=0: none fails, and at the end it says how many there were. */
 #include <errno.h>
 #include <fcntl.h>
 #include <stdarg.h>
 #include <stdatomic.h>
 #include <stdbool.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -27,6 +28,11 @@ __attribute__((constructor)) static void read_settings(void)
     if (kind == NULL || at == NULL) return;
     fail_at = strtol(at, NULL, 10);
     failing_kind = kind;
+}
+
+__attribute__((destructor)) static void tell_count(void)
+{
+    if (*failing_kind != '\0' && fail_at == 0) (void)dprintf(STDERR_FILENO, "calls counted: %ld\n", atomic_load(&calls));
 }
 
 static bool fails(const char *kind, int error)

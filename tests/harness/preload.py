@@ -23,7 +23,8 @@ def slow_disk(write_ms=0, sync_ms=0):
 
 
 def failing_call(kind, at):
-    """The environment of a process in which one call fails: the at-th that does `write` (a file), `sync`, `send`, `open` or `allocate`."""
+    """The environment of a process in which one call fails: the at-th that does `write` (a file), `sync`, `send`, `open` or `allocate`. 0: they
+    are only counted."""
     return {"LD_PRELOAD": _built("failing_call.c"), "FAIL_CALL": kind, "FAIL_AT": str(at)}
 
 
