@@ -117,10 +117,10 @@ static int read_file(struct cluster_secret *out, const char *path, struct text_b
 
 int cluster_secret_read(struct cluster_secret *out, const char *path, const struct auth_keys *keys, struct text_builder *why)
 {
-    struct cluster_secret secret = { 0 };
+    struct cluster_secret secret = { .is_new = path != NULL && access(path, F_OK) != 0 };
     int rc = 0;
     if (path == NULL) from_api_keys(&secret, keys);
-    else if (access(path, F_OK) != 0) rc = make_file(path, why);
+    else if (secret.is_new) rc = make_file(path, why);
     if (rc == 0 && path != NULL) rc = read_file(&secret, path, why);
     if (rc == 0) *out = secret;
     cluster_secret_forget(&secret);

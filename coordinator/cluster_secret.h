@@ -16,6 +16,7 @@ struct cluster_secret {                  /* no memory of its own; cluster_secret
     struct auth_peer_keys http;          /* of the same number */
     unsigned count;
     bool is_open;                        /* anybody can make these keys */
+    bool is_new;                         /* its file was not there */
     bool is_own;                         /* nobody else can: no key is one of an administrator */
 };
 

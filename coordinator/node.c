@@ -135,13 +135,12 @@ static void on_sessions(void *self)
     node_wake(node);
 }
 
-static void on_sweep(void *self, const struct plan_sweep *sweep)
+static void on_reconciled(void *self, const struct reconciliation *done)
 {
     struct api *api = ((struct node *)self)->api;
-    api->has_swept = true;
-    api->health_sweeps_checked = sweep->workers_checked;
-    api->health_sweeps_lost = sweep->workers_lost;
-    cluster_metrics_sweep(api, sweep->seconds);
+    api->has_reconciled = true;
+    api->reconciled = *done;
+    cluster_metrics_reconciled(api, done->seconds);
 }
 
 static void on_commit_seen(void *self, double seconds)
@@ -331,7 +330,7 @@ static void open_sessions(struct node *node)
     node->leader_rpc = leader_rpc_new(&node->backend);
     node->reports = reports_new(node->leader_rpc, &node->backend);
     node->planner = plan_loop_new(&(struct plan_loop_options){ .backend = &node->backend, .policy = policy, .seed = rng_next(&node->rng),
-                                                               .self = node, .on_sweep = on_sweep });
+                                                               .self = node, .on_reconciled = on_reconciled });
 }
 
 static int open_api(struct node *node, struct text_builder *why)
@@ -368,6 +367,14 @@ static void warn_about_config(const struct node *node)
                                                               "--cluster-secret-file, or an API key"));
 }
 
+static void tell_how_to_join(const struct node *node)
+{
+    OWNED(text_builder) command = { 0 };
+    text_append_format(&command, "perun coordinator --join %s --cluster-secret-file %s --data-dir DIR", node->backend.own_url,
+                       node->config.options->cluster_secret_file);
+    log_event(EVENT_SECRET_MADE, "command=%s", log_quote(text_builder_cstr(&command)));
+}
+
 static void begin(struct node *node)
 {
     net_loop_on_signal(node->loop, on_signal, node);
@@ -377,6 +384,7 @@ static void begin(struct node *node)
     node->tick = net_timer_start(node->loop, TICK_MS, TICK_MS, on_tick, node);
     warn_about_config(node);
     log_event(EVENT_LISTENING, "url=%s node=%u", node->backend.own_url, node->config.id);
+    if (node->config.secret.is_new && !node->config.is_joining) tell_how_to_join(node);
     service_is_ready();
     node_wake(node);
 }
@@ -397,6 +405,7 @@ int node_open(struct node *node, uint64_t seed, struct text_builder *why)
         return rc;
     }
     node_backend_fill(node);
+    node->is_list_to_compare = o->raft_peers.count > 0 && !o->ephemeral && replog_stored_id(o->data_dir) != 0;
     rc = open_log(node, why);
     if (rc == 0) rc = open_api(node, why);
     if (rc == 0 && o->kubernetes_account != NULL) rc = pod_watch_open(&node->pod_watch, node->loop, o->kubernetes_account, on_pod_gone, node, why);

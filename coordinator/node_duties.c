@@ -139,12 +139,34 @@ static void want_members(struct node *node)
     }
 }
 
+/* The group knows its members itself, and a list that is out of date must not change them: but whoever edits it expects an effect. */
+static void compare_list(const struct node *node)
+{
+    for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++) {
+        OWNED(text_builder) cause = { 0 };
+        bool is_named = id <= node->config.peers_count, is_member = control_member(node->control, id) != NULL;
+        if (is_named == is_member) continue;
+        if (is_member)
+            text_append_format(&cause, "coordinator %u is a member and not in --raft-peers: it stays until 'perun members remove %u'", id, id);
+        else if ((node->control->members_removed >> id & 1) != 0)
+            text_append_format(&cause, "coordinator %u of --raft-peers was removed: it stays out until 'perun members add'", id);
+        else
+            text_append_format(&cause, "coordinator %u of --raft-peers is no member yet: it joins when it runs and the list of the leader names it too, "
+                                       "or by 'perun members add'", id);
+        log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote(text_builder_cstr(&cause)));
+    }
+}
+
 void node_duties(struct node *node)
 {
     struct replog_status status;
     node->backend.status(node, &status);
     if (status.leader_id == 0) return;
     want_members(node);
+    if (node->is_list_to_compare && status.is_caught_up) {
+        node->is_list_to_compare = false;
+        compare_list(node);
+    }
     if (status.role == REPLOG_LEADER && node->duties_in_flight == 0) {
         propose_duty(node, cluster_created(node));
         propose_duty(node, leader_changed(node, &status));

@@ -54,6 +54,7 @@ struct node {
     bool is_wake_due;
     uint32_t duties_in_flight;
     bool is_member_put_in_flight;
+    bool is_list_to_compare;           /* --raft-peers with the members, once they are known; not at the first start, which makes them */
     bool is_port_missed;               /* the Raft port could not be opened, and that was said */
     bool is_stopping;
     bool is_server_closed;

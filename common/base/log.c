@@ -48,14 +48,8 @@ static size_t escape_json(char *out, size_t at, size_t size, const char *source,
 {
     for (size_t i = 0; i < length && at + 8 < size; i++) {
         unsigned char c = (unsigned char)source[i];
-        if (c == '"' || c == '\\') {
-            out[at++] = '\\';
-            out[at++] = (char)c;
-        } else if (c < 0x20) {
-            at += (size_t)snprintf(out + at, size - at, "\\u%04x", c);
-        } else {
-            out[at++] = (char)c;
-        }
+        if (c == '"' || c == '\\' || c < 0x20) at += text_escape_json(out + at, c).length;
+        else out[at++] = (char)c;
     }
     return at;
 }

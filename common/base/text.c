@@ -236,3 +236,11 @@ void text_builder_free(struct text_builder *builder)
     free(builder->data);
     *builder = (struct text_builder){ 0 };
 }
+
+struct text text_escape_json(char room[8], unsigned char byte)
+{
+    static const char letters[128] = { ['"'] = '"', ['\\'] = '\\', ['\b'] = 'b', ['\f'] = 'f', ['\n'] = 'n', ['\r'] = 'r', ['\t'] = 't' };
+    room[0] = '\\';
+    room[1] = letters[byte];
+    return text_slice(room, letters[byte] != 0 ? 2 : (size_t)snprintf(room, 8, "\\u%04x", byte));
+}

@@ -56,6 +56,9 @@ bool text_equal_constant_time(struct text a, struct text b);
 /* bytes_hash of the length and the bytes: pieces do not run into each other. */
 uint64_t text_hash(uint64_t seed, struct text source);
 
+/* How JSON writes a byte that must not stand in a string as it is: a quote, a backslash, or one below a space. Lies in `room`. */
+struct text text_escape_json(char room[8], unsigned char byte);
+
 struct text_builder {         /* owned; zeroed is empty (then data is NULL: use text_builder_cstr) */
     char *data;
     size_t length;

@@ -113,10 +113,8 @@ void json_put_f64(struct json_writer *w, double value)
 /* ---- strings ---- */
 static void append_escaped(struct text_builder *out, unsigned char c)
 {
-    static const char letters[128] = { ['"'] = '"', ['\\'] = '\\', ['\b'] = 'b', ['\f'] = 'f', ['\n'] = 'n', ['\r'] = 'r', ['\t'] = 't' };
-    char pair[2] = { '\\', letters[c] };
-    if (letters[c] == 0) text_append_format(out, "\\u%04x", c);
-    else text_append(out, text_slice(pair, sizeof pair));
+    char room[8];
+    text_append(out, text_escape_json(room, c));
 }
 
 /* Bytes at `at` that can be copied as they are; 0 if the first one needs care. */

@@ -11,7 +11,7 @@
 #include "common/base/mem.h"
 #include "common/net/tls.h"
 
-#define SWEEP_MS 100u
+#define DEADLINES_MS 100u
 #define LINGER_MS 1000u
 #define STOP_FLUSH_MS 500u                       /* when the whole loop ends */
 #define STOP_LINGER_MS 200u
@@ -69,9 +69,9 @@ void connection_release_ip(struct connection *c)
 }
 
 /* ---- deadlines ---- */
-static void on_sweep(uv_timer_t *timer)
+static void on_deadline_timer(uv_timer_t *timer)
 {
-    struct net_loop *loop = container_of(timer, struct net_loop, sweep_timer);
+    struct net_loop *loop = container_of(timer, struct net_loop, deadline_timer);
     uint64_t now_ms = uv_now(&loop->uv);
     bool is_needed = false;
     LIST_EACH(node, &loop->connections) {        /* nothing leaves the list here: the end is a task */
@@ -86,15 +86,15 @@ static void on_sweep(uv_timer_t *timer)
     if (!is_needed) uv_timer_stop(timer);
 }
 
-static void start_sweep(struct net_loop *loop)
+static void watch_deadlines(struct net_loop *loop)
 {
-    if (!uv_is_active((uv_handle_t *)&loop->sweep_timer)) uv_timer_start(&loop->sweep_timer, on_sweep, SWEEP_MS, SWEEP_MS);
+    if (!uv_is_active((uv_handle_t *)&loop->deadline_timer)) uv_timer_start(&loop->deadline_timer, on_deadline_timer, DEADLINES_MS, DEADLINES_MS);
 }
 
 void connection_set_deadline(struct connection *c, uint64_t after_ms)
 {
     c->deadline_ms = after_ms == 0 ? 0 : uv_now(&c->loop->uv) + after_ms;
-    if (after_ms != 0) start_sweep(c->loop);
+    if (after_ms != 0) watch_deadlines(c->loop);
 }
 
 /* ---- the end ---- */
@@ -148,7 +148,7 @@ static void start_linger(struct connection *c)
     if (c->is_lingering) return;
     c->is_lingering = true;
     c->finish_by_ms = uv_now(&c->loop->uv) + (c->loop->is_stopping ? STOP_LINGER_MS : LINGER_MS);
-    start_sweep(c->loop);
+    watch_deadlines(c->loop);
     shutdown(lws_get_socket_fd(c->wsi), SHUT_WR);
 }
 
@@ -181,7 +181,7 @@ void connection_finish(struct connection *c, uint64_t flush_ms)
         return;
     }
     c->finish_by_ms = uv_now(&c->loop->uv) + flush_ms;
-    start_sweep(c->loop);
+    watch_deadlines(c->loop);
     c->is_input_wanted = true;
     flush(c);
 }

@@ -34,7 +34,7 @@ struct net_loop {
     uv_prepare_t before_wait;            /* for net_loop_run_until */
     const bool *is_done;
     bool is_late;
-    uv_timer_t sweep_timer;              /* looks for passed deadlines */
+    uv_timer_t deadline_timer;           /* looks for passed deadlines */
     uv_signal_t signals[NET_SIGNALS_COUNT];
     bool has_signals;
     void (*on_signal)(void *arg, int signal_number);

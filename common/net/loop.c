@@ -105,7 +105,7 @@ static void teardown(void *arg)
 void loop_connection_gone(struct net_loop *loop)
 {
     if (!list_is_empty(&loop->connections)) return;
-    uv_timer_stop(&loop->sweep_timer);           /* no deadline is left, and a loop that stops would wait for the next look at them */
+    uv_timer_stop(&loop->deadline_timer);        /* no deadline is left, and a loop that stops would wait for the next look at them */
     if (loop->is_stopping) loop_task_post(loop, &loop->teardown_task);
 }
 
@@ -154,7 +154,7 @@ int net_loop_open(struct net_loop **out, const struct net_loop_options *options)
     rc = library_open(loop);
     uv_idle_init(&loop->uv, &loop->turn);
     uv_prepare_init(&loop->uv, &loop->before_wait);
-    uv_timer_init(&loop->uv, &loop->sweep_timer);
+    uv_timer_init(&loop->uv, &loop->deadline_timer);
     if (rc != 0) {
         net_loop_close(loop);
         return rc;
@@ -200,7 +200,7 @@ static void close_own_handles(struct net_loop *loop)
 {
     uv_close((uv_handle_t *)&loop->turn, NULL);
     uv_close((uv_handle_t *)&loop->before_wait, NULL);
-    uv_close((uv_handle_t *)&loop->sweep_timer, NULL);
+    uv_close((uv_handle_t *)&loop->deadline_timer, NULL);
     for (int i = 0; loop->has_signals && i < NET_SIGNALS_COUNT; i++) uv_close((uv_handle_t *)&loop->signals[i], NULL);
     LIST_EACH(node, &loop->timers) {
         struct net_timer *timer = container_of(node, struct net_timer, node);

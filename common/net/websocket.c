@@ -12,7 +12,7 @@
 #include "common/net/http_tunnel.h"
 #include "common/net/websocket_frame.h"
 
-#define CLOSE_WAIT_MS 350u                       /* for the peer's Close; the sweep adds up to 100 */
+#define CLOSE_WAIT_MS 350u                       /* for the peer's Close; the timer of deadlines adds up to 100 */
 #define FLUSH_MS 1000u
 #define PONGS_UNSENT_BYTES_MAX 65536u
 #define KERNEL_BYTES_MAX (64 << 10)               /* asked for; the kernel doubles it for its own bookkeeping */

@@ -173,8 +173,8 @@ static void append_json_text(struct text_builder *out, struct text text)
     text_append_char(out, '"');
     for (size_t i = 0; i < text.length; i++) {
         unsigned char b = (unsigned char)text.data[i];
-        if (b == '"' || b == '\\') text_append_char(out, '\\');
-        if (b < ' ') text_append_format(out, "\\u%04x", b);
+        char room[8];
+        if (b == '"' || b == '\\' || b < ' ') text_append(out, text_escape_json(room, b));
         else text_append_char(out, (char)b);
     }
     text_append_char(out, '"');

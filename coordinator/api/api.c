@@ -2,7 +2,6 @@
 
 #include <inttypes.h>
 #include <stdio.h>
-#include <sys/statvfs.h>
 
 #include "common/base/clock.h"
 #include "common/base/log.h"
@@ -205,35 +204,4 @@ void api_wake(struct api *api)
 bool api_is_idle(const struct api *api)
 {
     return list_is_empty(&api->requests);
-}
-
-uint64_t api_storage_free_bytes(const struct api *api)
-{
-    struct statvfs disk;
-    if (api->data_dir == NULL || statvfs(api->data_dir, &disk) != 0) return UINT64_MAX;
-    return (uint64_t)disk.f_bavail * disk.f_frsize;
-}
-
-#define HAND_OVER_PAUSE_MS 5000u
-
-/* A leader that takes no writes is none. Who has led before us comes last: its disk may be full, too. */
-static void hand_over(struct api *api)
-{
-    const struct backend *backend = api->backend;
-    struct replog_status status = backend_status(backend);
-    uint64_t now = clock_monotonic_ms();
-    if (status.role != REPLOG_LEADER || status.voters_count < 2 || now < api->hand_over_ms) return;
-    api->hand_over_ms = now + HAND_OVER_PAUSE_MS;
-    backend->transfer(backend->self, 0, HAND_OVER_PAUSE_MS, NULL, NULL);
-}
-
-void api_check_storage(struct api *api)
-{
-    uint64_t free_bytes = api_storage_free_bytes(api);
-    bool is_full = free_bytes < LIMIT_STORAGE_FREE_BYTES_MIN;
-    if (is_full) hand_over(api);
-    if (is_full == api->is_storage_full) return;
-    api->is_storage_full = is_full;
-    if (is_full) log_event(EVENT_STORAGE_FULL, "free_bytes=%" PRIu64 " needed_bytes=%u", free_bytes, LIMIT_STORAGE_FREE_BYTES_MIN);
-    else log_event(EVENT_STORAGE_FREE, "free_bytes=%" PRIu64, free_bytes);
 }

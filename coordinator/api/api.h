@@ -9,6 +9,7 @@
 #include "coordinator/api/request.h"
 #include "coordinator/sessions/auth.h"
 #include "coordinator/sessions/backend.h"
+#include "coordinator/sessions/plan_loop.h"
 
 struct ws_hub;
 
@@ -33,9 +34,8 @@ struct api {
     struct list waiting;
     struct list streams;               /* of /events/stream */
     uint32_t streams_count;
-    uint64_t health_sweeps_checked;    /* workers looked at by the last sweep */
-    uint64_t health_sweeps_lost;
-    bool has_swept;
+    struct reconciliation reconciled;  /* the last one */
+    bool has_reconciled;
     bool is_stranger_said;             /* a coordinator that this group does not know counts this one as a member */
     bool is_stopping;
     uint64_t history_seen;             /* index of the last event that was logged and counted */

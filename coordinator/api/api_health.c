@@ -31,16 +31,16 @@ static void put_workers(struct json_writer *w, const struct control_counts *coun
     json_end_object(w);
 }
 
-static void put_sweep(struct json_writer *w, const struct api *api)
+static void put_reconciliation(struct json_writer *w, const struct api *api)
 {
     json_put_key(w, "last_health_sweep");
-    if (!api->has_swept) {
+    if (!api->has_reconciled) {
         json_put_null(w);
         return;
     }
     json_begin_object(w);
-    json_field_u64(w, "workers_checked", api->health_sweeps_checked);
-    json_field_u64(w, "workers_marked_unhealthy", api->health_sweeps_lost);
+    json_field_u64(w, "workers_checked", api->reconciled.workers_checked);
+    json_field_u64(w, "workers_marked_unhealthy", api->reconciled.workers_lost);
     json_end_object(w);
 }
 
@@ -71,7 +71,7 @@ void api_health(struct request *req)
     json_field_u64(w, "pipeline_groups", counts.groups_total);
     json_field_u64(w, "active_migrations", counts.migrations_open);
     json_field_u64(w, "total_events_processed", telemetry_total_events(api->backend->telemetry));
-    put_sweep(w, api);
+    put_reconciliation(w, api);
     json_end_object(w);
     request_respond_json(req, 200);
 }

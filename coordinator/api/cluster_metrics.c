@@ -53,7 +53,7 @@ static struct metric *failover_histogram(struct api *api)
     return histogram(api, NAME("failover_duration_seconds"), "From a loss until nothing waits for the worker any more", METRIC_BUCKETS_B);
 }
 
-static struct metric *sweep_histogram(struct api *api)
+static struct metric *reconcile_histogram(struct api *api)
 {
     return histogram(api, NAME("health_sweep_duration_seconds"), "One look of the planner at the whole state", METRIC_BUCKETS_A);
 }
@@ -74,7 +74,7 @@ void cluster_metrics_open(struct api *api)
     (void)sessions_counter(api);
     (void)states_counter(api);
     (void)failover_histogram(api);
-    (void)sweep_histogram(api);
+    (void)reconcile_histogram(api);
     cluster_metrics_fsync(api, -1);
     cluster_metrics_commit(api, -1);
     cluster_metrics_apply(api, -1);
@@ -232,9 +232,9 @@ void cluster_metrics_collect(struct api *api)
 }
 
 /* ---- as things happen ---- */
-void cluster_metrics_sweep(struct api *api, double seconds)
+void cluster_metrics_reconciled(struct api *api, double seconds)
 {
-    metric_observe(sweep_histogram(api), seconds);
+    metric_observe(reconcile_histogram(api), seconds);
 }
 
 void cluster_metrics_fsync(struct api *api, double seconds)

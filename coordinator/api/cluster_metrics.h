@@ -9,7 +9,7 @@ void cluster_metrics_open(struct api *api);
 void cluster_metrics_collect(struct api *api);
 /* After applies: what is new in the history is logged and counted by the leader. */
 void cluster_metrics_follow(struct api *api);
-void cluster_metrics_sweep(struct api *api, double seconds);
+void cluster_metrics_reconciled(struct api *api, double seconds);
 void cluster_metrics_fsync(struct api *api, double seconds);
 void cluster_metrics_commit(struct api *api, double seconds);
 void cluster_metrics_apply(struct api *api, double seconds);

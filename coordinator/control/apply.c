@@ -7,6 +7,17 @@
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
+/* What is refused or forgotten here goes by these limits, and by those of spec.c: members that differ in one of them come to different states. Who
+ * changes one needs a new CONTROL_FORMAT, and keeps the old value for the formats before it. */
+_Static_assert(LIMIT_RAFT_NODES_MAX == 16 && LIMIT_WORKERS_MAX == 1000 && LIMIT_REMOVED_WORKERS_MAX == 1000 && LIMIT_LABELS_MAX == 32 &&
+               LIMIT_NAME_BYTES_MAX == 128 && LIMIT_CONNECTORS_MAX == 1000 && LIMIT_CONNECTOR_PARAMS_MAX == 32 && LIMIT_GROUPS_MAX == 10000 &&
+               LIMIT_PIPELINES_PER_GROUP_MAX == 1000 && LIMIT_INSTANCES_PER_GROUP_MAX == 10000 && LIMIT_REPLICAS_MAX == 64 &&
+               LIMIT_ROUTES_PER_GROUP_MAX == 1000 && LIMIT_VPL_SOURCE_BYTES_MAX == 64 << 10 && LIMIT_VERSIONS_PER_GROUP_MAX == 20 &&
+               LIMIT_FORMER_PROGRAMS_MAX == 4 && LIMIT_HEIRS_MAX == 4 && LIMIT_UNREACHED_MAX == 100 && LIMIT_MIGRATIONS_MAX == 10000 &&
+               LIMIT_HISTORY_EVENTS_MAX == 10000 && LIMIT_IDEMPOTENCY_KEYS_MAX == 10000 && LIMIT_IDEMPOTENCY_BYTES_MAX == 16 << 20 &&
+               LIMIT_IDEMPOTENCY_BODY_BYTES_MAX == 256 << 10 && LIMIT_IDEMPOTENCY_KEPT_MS == 24 * 3600 * 1000,
+               "a limit of the replicated state has changed: versions would not run together");
+
 static int apply_cluster_created(struct change *change, const struct command_cluster_created *cmd)
 {
     if (cmd->cluster_id == NULL) return ERR_INVALID;

@@ -12,7 +12,7 @@ struct plan_loop {
     struct plan_policy policy;
     struct rng rng;
     void *self;
-    void (*on_sweep)(void *self, const struct plan_sweep *sweep);
+    void (*on_reconciled)(void *self, const struct reconciliation *done);
     uint32_t in_flight;                /* commands proposed and not answered */
     uint32_t refused;                  /* of this batch */
     uint64_t backoff_ms;
@@ -27,7 +27,7 @@ struct plan_loop *plan_loop_new(const struct plan_loop_options *options)
     planner->backend = options->backend;
     planner->policy = options->policy;
     planner->self = options->self;
-    planner->on_sweep = options->on_sweep;
+    planner->on_reconciled = options->on_reconciled;
     rng_init(&planner->rng, options->seed);
     return planner;
 }
@@ -74,13 +74,13 @@ static void propose_all(struct plan_loop *planner, const struct command_list *co
     if (planner->in_flight == 0 && planner->refused > 0) batch_end(planner);
 }
 
-static void tell_sweep(const struct plan_loop *planner, const struct command_list *commands, uint64_t started_ns)
+static void tell_reconciled(const struct plan_loop *planner, const struct command_list *commands, uint64_t started_ns)
 {
-    struct plan_sweep sweep = { .seconds = (double)(clock_monotonic_ns() - started_ns) / 1e9 };
-    sweep.workers_checked = (uint32_t)backend_control(planner->backend)->workers.count;
+    struct reconciliation done = { .seconds = (double)(clock_monotonic_ns() - started_ns) / 1e9 };
+    done.workers_checked = (uint32_t)backend_control(planner->backend)->workers.count;
     for (uint32_t i = 0; i < commands->count; i++)
-        if (commands->items[i]->kind == COMMAND_WORKER_LOST) sweep.workers_lost++;
-    if (planner->on_sweep != NULL) planner->on_sweep(planner->self, &sweep);
+        if (commands->items[i]->kind == COMMAND_WORKER_LOST) done.workers_lost++;
+    if (planner->on_reconciled != NULL) planner->on_reconciled(planner->self, &done);
 }
 
 static void on_due(void *arg)
@@ -94,7 +94,7 @@ static void on_due(void *arg)
     control_plan(&(struct plan_input){ .control = backend_control(backend), .seen = backend->liveness(backend->self), .policy = &planner->policy,
                                        .now_ms = clock_monotonic_ms(), .wall_ms = clock_wall_ms(), .node = backend->node_id,
                                        .ids = &planner->rng }, &commands);
-    tell_sweep(planner, &commands, started_ns);
+    tell_reconciled(planner, &commands, started_ns);
     propose_all(planner, &commands);
 }
 

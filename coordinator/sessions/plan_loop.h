@@ -7,7 +7,7 @@
 #include "coordinator/sessions/backend.h"
 
 struct plan_loop;
-struct plan_sweep {                                 /* one look at the whole state */
+struct reconciliation {                                 /* one look at the whole state */
     double seconds;
     uint32_t workers_checked;
     uint32_t workers_lost;
@@ -18,7 +18,7 @@ struct plan_loop_options {
     struct plan_policy policy;
     uint64_t seed;
     void *self;
-    void (*on_sweep)(void *self, const struct plan_sweep *sweep);   /* may be NULL */
+    void (*on_reconciled)(void *self, const struct reconciliation *done);   /* may be NULL */
 };
 
 struct plan_loop *plan_loop_new(const struct plan_loop_options *options);

@@ -145,6 +145,32 @@ def test_all_coordinators_may_move_to_other_addresses():
         assert wait_until(lambda: all(names(c) == {"kept", "moved"} for c in cluster.coordinators), 30, "both writes")
 
 
+def test_a_list_of_peers_that_is_not_that_of_the_members_is_not_passed_over_in_silence():
+    with Cluster(coordinators=3, workers=0, broker=False) as cluster:
+        first, urls = cluster.coordinators[0], cluster.peer_urls
+        fourth = joining(cluster, 4)
+        for cluster.peer_urls, words in ((urls[:2], "coordinator 3 is a member and not in --raft-peers"),
+                                         ([*urls, fourth.url], "coordinator 4 of --raft-peers is no member yet")):
+            first.kill()
+            first.start().process.wait_line(words, 30)
+        assert sum("--raft-peers" in line for line in first.process.lines) == 2 and voters(first) == {1, 2, 3}
+        for coordinator in cluster.coordinators[1:3]:
+            coordinator.kill()
+            coordinator.start()
+        fourth.start()
+        wait_until(lambda: voters(first) == {1, 2, 3, 4}, 30, "the fourth to vote")
+
+
+def test_who_makes_the_secret_says_the_command_that_joins_it(tmp_path):
+    with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=["--cluster-secret-file", tmp_path / "secret"]) as cluster:
+        first = cluster.coordinators[0]
+        command = first.process.wait_line("secret_made", 30).split('"')[1].split()
+        assert command[:2] == ["perun", "coordinator"] and command[-2:] == ["--data-dir", "DIR"]
+        second = joining(cluster, 2, *command[2:-2]).start()
+        wait_until(lambda: voters(first) == {1, 2}, 30, "two voters")
+        assert not any("secret_made" in line for line in second.process.lines)
+
+
 def test_one_of_three_goes_on_alone_when_a_person_says_so():
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
         write(cluster, "kept")

@@ -1,0 +1,86 @@
+/* Secrets come into parameters by reference: "env:NAME" and "file:NAME" are read here, on the worker. Who writes a program gets what it may refer to
+ * (it can send it anywhere), so that is what somebody has put there for programs, and nothing else. */
+#include "worker/connector/connector.h"
+
+#include <fcntl.h>
+#include <stdlib.h>
+
+#include "common/base/connector_params.h"
+#include "common/base/file.h"
+#include "common/base/limits.h"
+#include "common/base/mem.h"
+
+static int param_from_environment(const char *variable, char **out, struct text_builder *why)
+{
+    const char *value = getenv(variable);
+    if (!text_starts_with(text_of(variable), CONNECTOR_VARIABLE)) {
+        text_append_format(why, "env:%s is not read: only variables whose name begins with " CONNECTOR_VARIABLE " are", variable);
+        return ERR_FORBIDDEN;
+    }
+    if (value == NULL) {
+        text_append_format(why, "environment variable %s is not set", variable);
+        return ERR_NOT_FOUND;
+    }
+    *out = mem_strdup(value);
+    return 0;
+}
+/* Links count for where they lead: those of Kubernetes stay in the folder. What is outside looks like what is missing. NULL: no such file. */
+static char *resolve_inside(const char *secrets_dir, const char *path)
+{
+    char *folder = realpath(secrets_dir, NULL), *file = realpath(path, NULL);
+    size_t length = folder == NULL ? 0 : strlen(folder);
+    bool is_inside = length > 0 && file != NULL && strncmp(file, folder, length) == 0 && file[length] == '/';
+    free(folder);
+    if (!is_inside) mem_free_at(&file);
+    return file;
+}
+static int read_secret(const char *path, const char *name, char **out, struct text_builder *why)
+{
+    OWNED(text_builder) content = { 0 }, cause = { 0 };
+    int rc = file_read(open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK), LIMIT_CONNECTOR_PARAM_BYTES_MAX + 2, &content, &cause);
+    while (content.length > 0 && strchr("\r\n", content.data[content.length - 1]) != NULL) content.length--;
+    if (rc == 0 && content.length > LIMIT_CONNECTOR_PARAM_BYTES_MAX) rc = ERR_TOO_BIG;
+    if (rc == ERR_TOO_BIG) text_append_format(why, "%s is longer than a parameter may be", name);
+    else if (rc != 0) text_append_format(why, "cannot read %s: %s", name, text_builder_cstr(&cause));
+    else *out = mem_strndup(content.data == NULL ? "" : content.data, content.length);
+    return rc;
+}
+/* `is_path`: the parameter is the name of a file itself, such as ca_file. */
+static int param_from_file(const char *secrets_dir, const char *name, bool is_path, char **out, struct text_builder *why)
+{
+    OWNED(text_builder) given = { 0 };
+    if (secrets_dir == NULL || *secrets_dir == '\0') {
+        text_append_format(why, "file:%s is not read: start the worker with --secrets-dir, the folder of such files", name);
+        return ERR_FORBIDDEN;
+    }
+    text_append_format(&given, "%s%s%s", name[0] == '/' ? "" : secrets_dir, name[0] == '/' ? "" : "/", name);
+    char *path = resolve_inside(secrets_dir, text_builder_cstr(&given));
+    int rc = path == NULL ? ERR_NOT_FOUND : 0;
+    if (rc != 0) text_append_format(why, "there is no file %s in --secrets-dir", name);
+    else if (is_path) *out = text_builder_take(&given);             /* its links may lead to a renewed one tomorrow */
+    else rc = read_secret(path, name, out, why);
+    free(path);
+    return rc;
+}
+int connector_params_add(struct connector_params *params, struct text name, struct text value, const char *secrets_dir, struct text_builder *why)
+{
+    char *given = mem_strndup(value.data == NULL ? "" : value.data, value.length);
+    char *resolved = NULL;
+    int rc = 0;
+    if (text_starts_with(value, "env:")) {
+        rc = param_from_environment(given + 4, &resolved, why);
+    } else if (text_starts_with(value, "file:")) {
+        rc = param_from_file(secrets_dir, given + 5, connector_param_is_file(name), &resolved, why);
+    } else if (connector_param_is_masked(value)) {
+        text_append_format(why, "%.*s was left out of the backup that the cluster was restored from: put the connector with it again", TEXT_ARGS(name));
+        rc = ERR_NOT_FOUND;
+    } else {
+        resolved = given;
+        given = NULL;
+    }
+    free(given);
+    if (rc != 0) return rc;
+    params->items = mem_realloc_array(params->items, params->count + 1, sizeof *params->items);
+    params->items[params->count++] = (struct connector_param){ .name = mem_strndup(name.data, name.length), .value = resolved };
+    return 0;
+}
