@@ -18,9 +18,21 @@ static void compare(struct node *node)
     if (own->value != check->leader_hash) log_event(EVENT_STATE_DIVERGED, "index=%" PRIu64, own->index);
 }
 
+/* All versions hash the state as the mark has found it. */
+static uint64_t hash_before_mark(struct control *control)
+{
+    uint64_t at_ms = control->applied_at_ms;
+    control->applied_index = control->check.index_before;
+    control->applied_at_ms = control->check.at_ms_before;
+    uint64_t hash = control_hash(control);
+    control->applied_index = control->check.index;
+    control->applied_at_ms = at_ms;
+    return hash;
+}
+
 static int write_hash(void *control, struct bytes_buffer *out)
 {
-    uint64_t hash = control_hash(control);
+    uint64_t hash = hash_before_mark(control);
     bytes_buffer_append(out, &hash, sizeof hash);
     return 0;
 }
@@ -52,7 +64,7 @@ static void begin_hash(struct node *node, uint64_t index)
     own->is_under_way = process_copy_begin(&own->copy, write_hash, node->control) == 0;
     own->is_ready = !own->is_under_way;
     if (own->is_under_way) INVARIANT(uv_queue_work(net_loop_uv(node->loop), &own->work, read_hash, on_hash_read) == 0);
-    else own->value = control_hash(node->control);
+    else own->value = hash_before_mark(node->control);
 }
 
 void node_state_check_applied(struct node *node, uint64_t index)

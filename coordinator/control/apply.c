@@ -109,7 +109,7 @@ static int apply_state_checked(struct change *change, const struct command_state
 {
     struct state_check *check = &change->c->check;
     if (cmd->index == 0) {
-        *check = (struct state_check){ .index = change->index };
+        *check = (struct state_check){ .index = change->index, .index_before = change->c->applied_index, .at_ms_before = change->c->applied_at_ms };
         return 0;
     }
     if (cmd->index != check->index) return ERR_STALE;             /* started since */

@@ -295,6 +295,7 @@ struct scaling_policy {
 /* Equal commands must give equal states: the last mark at which they are hashed (coordinator/node_state_check.c). Not part of the state. */
 struct state_check {
     uint64_t index;                    /* 0: none since the start */
+    uint64_t index_before, at_ms_before;           /* applied_index and applied_at_ms, which the mark itself has changed */
     uint64_t leader_hash;
     bool has_leader_hash;
 };
