@@ -33,19 +33,12 @@ static void stop_if_too_old(int rc)
     _exit(1);
 }
 
-static void tell_divergence(struct control *control)
-{
-    if (!control->check.is_diverged) return;
-    control->check.is_diverged = false;
-    log_event(EVENT_STATE_DIVERGED, "index=%" PRIu64, control->check.index);
-}
-
 static int on_apply(void *self, uint64_t index, struct bytes command)
 {
     struct node *node = self;
     int result = control_apply_bytes(node->control, index, command);
     stop_if_too_old(result);
-    tell_divergence(node->control);
+    node_state_check_applied(node, index);
     return result;
 }
 
@@ -72,15 +65,15 @@ static void on_fatal(void *self, const char *what)
 /* ---- something changed ---- */
 static void follow_leadership(struct node *node)
 {
-    struct backend_status status;
+    struct replog_status status;
     node->backend.status(node, &status);
-    if (status.role == BACKEND_LEADER && node->leader_term != status.term) {
+    if (status.role == REPLOG_LEADER && node->leader_term != status.term) {
         node->leader_term = status.term;
         liveness_reset(&node->liveness, clock_monotonic_ms());
     }
     if (status.leader_id != node->known_leader) {
         node->known_leader = status.leader_id;
-        node->leaderless_since_ms = status.leader_id == 0 ? clock_wall_ms() : 0;
+        node->backend.leaderless_since_ms = status.leader_id == 0 ? clock_wall_ms() : 0;
         node->is_standstill_said = false;
         log_event(EVENT_LEADER_CHANGED, "leader=%u term=%" PRIu64, status.leader_id, status.term);
     }
@@ -142,13 +135,12 @@ static void on_sessions(void *self)
     node_wake(node);
 }
 
-static void on_sweep(void *self, const struct plan_sweep *sweep)
+static void on_reconciled(void *self, const struct reconciliation *done)
 {
     struct api *api = ((struct node *)self)->api;
-    api->has_swept = true;
-    api->health_sweeps_checked = sweep->workers_checked;
-    api->health_sweeps_lost = sweep->workers_lost;
-    cluster_metrics_sweep(api, sweep->seconds);
+    api->has_reconciled = true;
+    api->reconciled = *done;
+    cluster_metrics_reconciled(api, done->seconds);
 }
 
 static void on_commit_seen(void *self, double seconds)
@@ -171,7 +163,8 @@ static void on_apply_seen(void *self, double seconds)
 /* An election takes less; who waited for a leader so long is refused. */
 static void say_standstill(struct node *node)
 {
-    if (node->is_standstill_said || node->leaderless_since_ms == 0 || clock_wall_ms() < node->leaderless_since_ms + LIMIT_LEADER_WAIT_MS) return;
+    uint64_t since_ms = node->backend.leaderless_since_ms;
+    if (node->is_standstill_said || since_ms == 0 || clock_wall_ms() < since_ms + LIMIT_LEADER_WAIT_MS) return;
     node->is_standstill_said = true;
     log_event(EVENT_LEADER_MISSING, "remedy=%s", log_quote("start coordinators until more than half of them run"));
 }
@@ -243,10 +236,10 @@ static void begin_last_call(void *arg, int status, uint64_t index, int result)
 
 static bool can_hand_over(struct node *node)
 {
-    struct backend_status status;
-    struct backend_peer peers[LIMIT_RAFT_NODES_MAX];
+    struct replog_status status;
+    struct replog_peer_status peers[LIMIT_RAFT_NODES_MAX];
     node->backend.status(node, &status);
-    size_t count = status.role == BACKEND_LEADER ? node->backend.peers(node, peers, ARRAY_COUNT(peers)) : 0;
+    size_t count = status.role == REPLOG_LEADER ? node->backend.peers(node, peers, ARRAY_COUNT(peers)) : 0;
     for (size_t i = 0; i < count; i++)
         if (peers[i].is_voter && peers[i].is_reachable) return true;
     return false;
@@ -315,8 +308,9 @@ static int open_log(struct node *node, struct text_builder *why)
         .is_joining = node->config.is_joining,
         .bind = node->config.raft_bind, .keys = node->config.secret.raft,
         .keys_count = node->config.secret.count, .directory = o->ephemeral ? NULL : o->data_dir, .heartbeat_ms = (uint32_t)o->raft_heartbeat_ms,
-        .election_ms = (uint32_t)o->raft_election_ms, .seed = rng_next(&node->rng),
+        .election_ms = (uint32_t)o->raft_election_ms, .snapshot_threshold = (uint32_t)o->raft_snapshot_entries, .seed = rng_next(&node->rng),
         .machine = { .self = node, .apply = on_apply, .snapshot = on_snapshot, .restore = on_restore },
+        .observer = { .self = node, .on_fsync = on_fsync_seen, .on_commit = on_commit_seen, .on_apply = on_apply_seen },
         .on_change = on_log_change, .on_applied = on_log_change, .on_peer_gone = on_peer_gone, .on_fatal = on_fatal }, why);
 }
 
@@ -336,7 +330,7 @@ static void open_sessions(struct node *node)
     node->leader_rpc = leader_rpc_new(&node->backend);
     node->reports = reports_new(node->leader_rpc, &node->backend);
     node->planner = plan_loop_new(&(struct plan_loop_options){ .backend = &node->backend, .policy = policy, .seed = rng_next(&node->rng),
-                                                               .self = node, .on_sweep = on_sweep });
+                                                               .self = node, .on_reconciled = on_reconciled });
 }
 
 static int open_api(struct node *node, struct text_builder *why)
@@ -373,17 +367,24 @@ static void warn_about_config(const struct node *node)
                                                               "--cluster-secret-file, or an API key"));
 }
 
+static void tell_how_to_join(const struct node *node)
+{
+    OWNED(text_builder) command = { 0 };
+    text_append_format(&command, "perun coordinator --join %s --cluster-secret-file %s --data-dir DIR", node->backend.own_url,
+                       node->config.options->cluster_secret_file);
+    log_event(EVENT_SECRET_MADE, "command=%s", log_quote(text_builder_cstr(&command)));
+}
+
 static void begin(struct node *node)
 {
-    struct replog_observer observer = { .self = node, .on_fsync = on_fsync_seen, .on_commit = on_commit_seen, .on_apply = on_apply_seen };
-    replog_observe(node->log, &observer);
     net_loop_on_signal(node->loop, on_signal, node);
     node->sampled_ms = clock_monotonic_ms();
-    node->leaderless_since_ms = clock_wall_ms();
+    node->backend.leaderless_since_ms = clock_wall_ms();
     node->api->tick_due_ms = node->sampled_ms + TICK_MS;
     node->tick = net_timer_start(node->loop, TICK_MS, TICK_MS, on_tick, node);
     warn_about_config(node);
     log_event(EVENT_LISTENING, "url=%s node=%u", node->backend.own_url, node->config.id);
+    if (node->config.secret.is_new && !node->config.is_joining) tell_how_to_join(node);
     service_is_ready();
     node_wake(node);
 }
@@ -404,6 +405,7 @@ int node_open(struct node *node, uint64_t seed, struct text_builder *why)
         return rc;
     }
     node_backend_fill(node);
+    node->is_list_to_compare = o->raft_peers.count > 0 && !o->ephemeral && replog_stored_id(o->data_dir) != 0;
     rc = open_log(node, why);
     if (rc == 0) rc = open_api(node, why);
     if (rc == 0 && o->kubernetes_account != NULL) rc = pod_watch_open(&node->pod_watch, node->loop, o->kubernetes_account, on_pod_gone, node, why);

@@ -6,9 +6,6 @@
 #include "coordinator/node_internal.h"
 
 #define DUTY_TIMEOUT_MS 2000u
-#define CHECK_ENTRIES 1000u              /* between two comparisons of the states, and more for each pipeline: hashing one takes about 10 us, */
-#define CHECK_ENTRIES_EACH 10u
-#define CHECK_PIPELINES_MAX 1000u        /* during which the loop stands still */
 
 static bool is_same(const char *a, const char *b)
 {
@@ -50,7 +47,7 @@ static struct command *cluster_created(struct node *node)
     return command;
 }
 
-static struct command *leader_changed(struct node *node, const struct backend_status *status)
+static struct command *leader_changed(struct node *node, const struct replog_status *status)
 {
     if (node->control->leader_node == node->config.id && node->control->leader_term == status->term) return NULL;
     struct command *command = command_new(COMMAND_LEADER_CHANGED, clock_wall_ms(), node->config.id);
@@ -71,20 +68,7 @@ static struct command *format_raised(struct node *node)
     return command;
 }
 
-static struct command *state_checked(struct node *node)
-{
-    const struct control *control = node->control;
-    const struct state_check *check = &control->check;
-    uint64_t pipelines = control->instances.count;
-    bool is_to_compare = check->index != 0 && !check->is_compared;
-    bool is_due = pipelines <= CHECK_PIPELINES_MAX && control->applied_index >= check->index + CHECK_ENTRIES + CHECK_ENTRIES_EACH * pipelines;
-    if (control->format < 2 || control->members_count < 2 || (!is_to_compare && !is_due)) return NULL;
-    struct command *command = command_new(COMMAND_STATE_CHECKED, clock_wall_ms(), node->config.id);
-    if (is_to_compare) command->state_checked = (struct command_state_checked){ .index = check->index, .hash = check->hash };
-    return command;
-}
-
-static bool is_voter(const struct backend_status *status, uint32_t id)
+static bool is_voter(const struct replog_status *status, uint32_t id)
 {
     for (uint32_t i = 0; i < status->voters_count; i++)
         if (status->voters[i] == id) return true;
@@ -92,7 +76,7 @@ static bool is_voter(const struct backend_status *status, uint32_t id)
 }
 
 /* A founding member that has not said its address itself yet. */
-static struct command *founder_put(struct node *node, const struct backend_status *status, const struct node_peer *peer)
+static struct command *founder_put(struct node *node, const struct replog_status *status, const struct node_peer *peer)
 {
     if (control_member(node->control, peer->id) != NULL || !is_voter(status, peer->id)) return NULL;
     struct command *command = command_new(COMMAND_MEMBER_PUT, clock_wall_ms(), node->config.id);
@@ -155,19 +139,41 @@ static void want_members(struct node *node)
     }
 }
 
+/* The group knows its members itself, and a list that is out of date must not change them: but whoever edits it expects an effect. */
+static void compare_list(const struct node *node)
+{
+    for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++) {
+        OWNED(text_builder) cause = { 0 };
+        bool is_named = id <= node->config.peers_count, is_member = control_member(node->control, id) != NULL;
+        if (is_named == is_member) continue;
+        if (is_member)
+            text_append_format(&cause, "coordinator %u is a member and not in --raft-peers: it stays until 'perun members remove %u'", id, id);
+        else if ((node->control->members_removed >> id & 1) != 0)
+            text_append_format(&cause, "coordinator %u of --raft-peers was removed: it stays out until 'perun members add'", id);
+        else
+            text_append_format(&cause, "coordinator %u of --raft-peers is no member yet: it joins when it runs and the list of the leader names it too, "
+                                       "or by 'perun members add'", id);
+        log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote(text_builder_cstr(&cause)));
+    }
+}
+
 void node_duties(struct node *node)
 {
-    struct backend_status status;
+    struct replog_status status;
     node->backend.status(node, &status);
     if (status.leader_id == 0) return;
     want_members(node);
-    if (status.role == BACKEND_LEADER && node->duties_in_flight == 0) {
+    if (node->is_list_to_compare && status.is_caught_up) {
+        node->is_list_to_compare = false;
+        compare_list(node);
+    }
+    if (status.role == REPLOG_LEADER && node->duties_in_flight == 0) {
         propose_duty(node, cluster_created(node));
         propose_duty(node, leader_changed(node, &status));
         for (uint32_t i = 0; i < node->config.peers_count; i++) propose_duty(node, founder_put(node, &status, &node->config.peers[i]));
         propose_duty(node, scaling_seeded(node));
         propose_duty(node, format_raised(node));
-        propose_duty(node, state_checked(node));
+        propose_duty(node, node_state_check_next(node));
     }
     put_own_member(node);
 }

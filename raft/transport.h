@@ -2,8 +2,8 @@
  * the greeting. So a connection has one writer, and its end means one thing.
  *
  * A connection is TLS 1.3 with a pre-shared key (RFC 8446, section 4.2.11), made from the secret of the cluster: who dials proves that he has
- * it with his first message, else he is told nothing; then everything is encrypted, and nothing can be put in, repeated or left out. What is
- * behind that is checked too (message_codec.h), before libraft sees it.
+ * it with his first message, else he is told nothing, and who is dialled with his answer, else he is sent nothing. Then everything is
+ * encrypted, and nothing can be put in, repeated or left out. What is behind that is checked too (message_codec.h), before libraft sees it.
  *
  * Large snapshots go in parts between the other messages: they hold up no heartbeat. */
 #pragma once
@@ -53,7 +53,7 @@ struct transport_options {
 };
 
 struct transport *transport_open(const struct transport_options *options);
-/* ERR_INVALID, ERR_IO: *why gets a sentence. Without, we dial and are not dialled. */
+/* ERR_INVALID, ERR_IO: *why gets a sentence. Without, we dial and are not dialled. Once it has worked it does nothing. */
 MUST_CHECK int transport_listen(struct transport *transport, struct text_builder *why);
 /* Begins to dial the peer of that number there, in turns with the address that it gives for itself when it dials us: it may have moved. "":
  * only that. Known ones get another address. */

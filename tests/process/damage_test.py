@@ -1,0 +1,130 @@
+"""Twenty writes are on two disks of three, and one of these is damaged. It comes back together with the coordinator that never had them: they are
+a majority, and must not be one. And a state that is damaged in memory."""
+import os
+import pathlib
+import re
+import shutil
+
+import pytest
+
+from tests.harness.cluster import Cluster
+from tests.harness.process import wait_until
+from tests.process.members_test import names, write
+from tests.process.versions_test import write_past_a_comparison
+
+WRITTEN = [f"n{number}" for number in range(20)]
+
+
+def newest_log(folder):
+    return next(path for path in sorted(folder.glob("raft/log-*"), reverse=True) if b'"n19"' in path.read_bytes())
+
+
+def change(path, how):
+    path.write_bytes(how(path.read_bytes()))
+
+
+def one_bit(folder, _):
+    change(newest_log(folder), lambda data: data.replace(b'"n5"', b'"n4"', 1))
+
+
+def cut(folder, _):
+    change(newest_log(folder), lambda data: data[:data.index(b'"n5"')])
+
+
+def zeroed(folder, _):
+    change(newest_log(folder), lambda data: bytes(len(data)))
+
+
+def deleted(folder, _):
+    newest_log(folder).unlink()
+
+
+def garbage_behind(folder, _):
+    change(newest_log(folder), lambda data: data.rstrip(b"\0") + bytes(64) + b"garbage" * 100)
+
+
+def older_file_missing(folder, _):
+    min(folder.glob("raft/log-*")).unlink()
+
+
+def vote_changed(folder, _):
+    change(folder / "raft/vote", lambda data: bytes(byte ^ (at in (48, 4096 + 48)) for at, byte in enumerate(data)))
+
+
+def emptied(folder, _):
+    shutil.rmtree(folder)
+
+
+def older_copy_instead(folder, older):
+    shutil.rmtree(folder)
+    shutil.copytree(older, folder)
+
+
+def older_copy_over_it(folder, older):
+    shutil.copytree(older, folder, dirs_exist_ok=True)       # as cp -a does: the files stay the same ones
+
+
+FOLLOWS, ENDS = "votes=false", "start_failed"
+DAMAGES = [(one_bit, FOLLOWS, "log-0"), (cut, FOLLOWS, "log-0"), (zeroed, FOLLOWS, "log-0"), (deleted, FOLLOWS, "log-0"),
+           (older_file_missing, FOLLOWS, "before log-0"), (garbage_behind, None, None), (emptied, None, None), (vote_changed, ENDS, "the file vote"),
+           (older_copy_instead, ENDS, "is a copy"), (older_copy_over_it, ENDS, "is a copy")]
+
+
+@pytest.mark.parametrize("damage, outcome, words", DAMAGES, ids=[row[0].__name__ for row in DAMAGES])
+def test_nothing_acknowledged_is_lost(damage, outcome, words):
+    with Cluster(coordinators=3, workers=0, broker=False) as cluster:
+        hurt, sound, away = cluster.coordinators
+        older = cluster.folder / "older"
+        write(cluster, "first")
+        wait_until(lambda: all(names(c) == {"first"} for c in cluster.coordinators), 30, "all to know that all vote")
+        hurt.kill()
+        shutil.copytree(hurt.data_dir, older)
+        away.kill()
+        hurt.start()
+        for name in WRITTEN:
+            write(cluster, name)
+        hurt.kill()
+        sound.kill()
+        damage(hurt.data_dir, older)
+        away.start()
+        hurt.start(wait=False)
+        if outcome:
+            said = wait_until(lambda: [line for line in hurt.process.lines if outcome in line], 30, f"a line with {outcome}")
+            assert len(said) == 1 and words in said[0], said
+        if outcome == ENDS:
+            assert "empty" in said[0] and hurt.process.wait() == 1
+            shutil.rmtree(hurt.data_dir)
+            hurt.start(wait=False)
+        sound.start()
+        for coordinator in cluster.coordinators:
+            wait_until(lambda c=coordinator: names(c) == {"first", *WRITTEN}, 60, f"all writes on {coordinator.name}")
+
+
+def turn_memory(process, old, new):
+    """Wherever `old` is in what a process that stands still has allocated."""
+    areas = [line.split() for line in pathlib.Path(f"/proc/{process.pid}/maps").read_text().splitlines()]
+    with open(f"/proc/{process.pid}/mem", "r+b", buffering=0) as memory:
+        for begin, end in ([int(at, 16) for at in area[0].split("-")] for area in areas if area[1] == "rw-p" and area[5:] in ([], ["[heap]"])):
+            for found in re.finditer(old, os.pread(memory.fileno(), min(end - begin, 2**24), begin)):
+                os.pwrite(memory.fileno(), new, begin + found.start())
+
+
+def test_a_coordinator_whose_state_is_not_that_of_the_others_says_so():
+    with Cluster(coordinators=3, workers=0, broker=False) as cluster:
+        spec = {"name": "turned", "connector_type": "console", "description": "as it was written"}
+        wait_until(lambda: cluster.api().post("connectors", spec).taken(), 30, "a connector")
+        wait_until(lambda: all(names(c) == {"turned"} for c in cluster.coordinators), 30, "the connector everywhere")
+        leader = cluster.wait_leader()
+        hurt = next(c for c in cluster.coordinators if c is not leader)
+        hurt.process.freeze()            # so that nothing is freed between reading and writing
+        turn_memory(hurt.process, b"as it was written", b"as a bug makes it")
+        hurt.process.thaw()
+
+        def is_said():
+            return [c for c in cluster.coordinators if any(" state_diverged " in line for line in c.process.lines)]
+        write_past_a_comparison(cluster)
+        said = wait_until(is_said, 30, "state_diverged")
+        assert said == [hurt] or cluster.leader() is not leader          # if that one came to lead, the others differ from it
+        for coordinator in cluster.coordinators:
+            coordinator.process.stop()
+            coordinator.process.lines.clear()                            # the end of a cluster takes such a line for a fault
