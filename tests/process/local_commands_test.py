@@ -3,6 +3,7 @@ import errno
 import json
 import os
 import pty
+import random
 import re
 import signal
 import subprocess
@@ -324,6 +325,22 @@ def memory(process, what):
     """KB: VmRSS is what it has, VmHWM the most that it had."""
     with open(f"/proc/{process.pid}/status", encoding="utf-8") as file:
         return next(int(line.split()[1]) for line in file if line.startswith(what + ":"))
+
+
+def test_memory_is_given_back_in_whatever_order_partitions_end(tmp_path):
+    """Pieces that go last lie on all pages."""
+    keys = list(range(100_000))
+    running = Running(tmp_path, "stream W = E.partition_by(x).debounce(1m).where(x < 0)\nstream Now = E.where(x == -2)\n")
+    running.write(b"@0s " + event(-2))
+    assert b"-2" in running.child.stdout.readline()
+    before = memory(running.child, "VmRSS")
+    running.write(b"".join(event(x) for x in keys))
+    random.Random(1).shuffle(keys)
+    running.write(b"".join(b"@%dms " % (1 + at // 10) + event(x) for at, x in enumerate(keys)) + b"@59s " + event(-1) + b"@80s " + event(-2))
+    assert all(b"-2" in running.child.stdout.readline() for _ in range(2))    # one that was held, and the last
+    grown, left = memory(running.child, "VmHWM") - before, memory(running.child, "VmRSS") - before
+    running.end()
+    assert grown > 100 * len(keys) / 1024 and left < grown / 2, (grown, left)
 
 
 def test_the_memory_of_partitions_that_are_gone_is_given_back(tmp_path):

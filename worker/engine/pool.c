@@ -1,22 +1,44 @@
 #include "worker/engine/pool.h"
 
+#include <stdbool.h>
+
 #include "common/base/mem.h"
 
-#define FREE_BYTES_MIN (64u << 10)
+#define FREE_BYTES_MIN (1u << 20)        /* the windows of some thousand devices end together, and begin again */
 #define FREE_PART 4u                     /* of what is in use */
 #define FALLEN_BYTES_MIN (8u << 20)
+#define FALLING_BYTES_MIN (32u << 10)    /* so few pieces hold few pages */
 
 #define HEADER_BYTES 8u                  /* that malloc adds: with them a piece fills its steps */
 
+/* Sizes go by steps of 16 bytes up to 1 KiB, then by eight steps to twice as much. */
+#define STEP_BYTES 16u
+#define SMALL_BYTES 1024u
+#define SMALL_SIZES (SMALL_BYTES / STEP_BYTES)
+
+static inline size_t index_of(size_t size_bytes)            /* of the least size that has room; POOL_SIZES or more: there is none */
+{
+    size_t last = size_bytes + HEADER_BYTES - 1;
+    if (last < SMALL_BYTES) return last / STEP_BYTES + 1;
+    size_t doublings = (size_t)(__builtin_clzll(SMALL_BYTES) - __builtin_clzll(last));
+    return SMALL_SIZES + 8 * doublings + ((last >> doublings) - SMALL_BYTES) / (SMALL_BYTES / 8) + 1;
+}
+static inline size_t room_at(size_t index)
+{
+    if (index <= SMALL_SIZES) return index * STEP_BYTES - HEADER_BYTES;
+    size_t steps = index - SMALL_SIZES;
+    return ((SMALL_BYTES + steps % 8 * (SMALL_BYTES / 8)) << steps / 8) - HEADER_BYTES;
+}
 size_t pool_room(size_t size_bytes)
 {
-    return (size_bytes + HEADER_BYTES + POOL_STEP_BYTES - 1) / POOL_STEP_BYTES * POOL_STEP_BYTES - HEADER_BYTES;
+    size_t index = index_of(size_bytes);
+    return index < POOL_SIZES ? room_at(index) : size_bytes;
 }
 
 void *pool_alloc(struct pool *pool, size_t size_bytes)
 {
-    size_t size = pool_room(size_bytes);
-    void **first = size > POOL_PIECE_BYTES_MAX ? NULL : &pool->free[size / POOL_STEP_BYTES];
+    size_t index = index_of(size_bytes), size = pool_room(size_bytes);
+    void **first = index < POOL_SIZES ? &pool->free[index] : NULL;
     pool->used_bytes += size;
     if (pool->used_bytes > pool->most_bytes) pool->most_bytes = pool->used_bytes;
     if (first == NULL || *first == NULL) return mem_alloc(size);
@@ -26,42 +48,56 @@ void *pool_alloc(struct pool *pool, size_t size_bytes)
     return piece;
 }
 
-/* free() alone leaves the system nothing while a piece behind it is in use. Where as much comes as goes, it stays for that. */
-static void give_back(struct pool *pool, void *piece)
+static void give_back_one(struct pool *pool, size_t index)
 {
+    void *piece = pool->free[index];
+    if (piece == NULL) return;
+    pool->free[index] = *(void **)piece;
+    pool->free_bytes -= room_at(index);
     free(piece);
-    if (pool->used_bytes > pool->most_bytes / 2 || pool->most_bytes - pool->used_bytes < FALLEN_BYTES_MIN) return;
+}
+static void give_back_all(struct pool *pool)
+{
+    for (size_t i = 0; i < POOL_SIZES; i++)
+        while (pool->free[i] != NULL) give_back_one(pool, i);
+}
+/* free() alone leaves the system nothing while a piece behind it is in use. Where as much comes as goes, it stays for that. Partitions end in any order,
+ * and each piece holds its page: so most pages are free only when the last pieces go, and a fall is followed to its end. */
+static bool has_fallen(const struct pool *pool)
+{
+    bool is_far = pool->used_bytes <= pool->most_bytes / 2 && pool->most_bytes - pool->used_bytes >= FALLEN_BYTES_MIN;
+    return is_far || pool->used_bytes < pool->trimmed_bytes / 4;
+}
+__attribute__((noinline)) static void trim(struct pool *pool)
+{
+    give_back_all(pool);
     mem_trim();
     pool->most_bytes = pool->used_bytes;
+    pool->trimmed_bytes = pool->used_bytes < FALLING_BYTES_MIN ? 0 : pool->used_bytes;
+}
+static bool has_too_much(const struct pool *pool) { return pool->free_bytes > FREE_BYTES_MIN + pool->used_bytes / FREE_PART; }
+static void keep(struct pool *pool, void *piece, size_t index)
+{
+    *(void **)piece = pool->free[index];
+    pool->free[index] = piece;
+    pool->free_bytes += room_at(index);
+    if (!has_too_much(pool)) return;
+    pool->hand = (pool->hand + 1) % POOL_SIZES;             /* else sizes that nobody wants any more leave no room for those that come and go */
+    give_back_one(pool, pool->hand);
+    for (int i = 0; i < 2 && has_too_much(pool); i++) give_back_one(pool, index);      /* two: fewer are allowed each time */
 }
 void pool_free(struct pool *pool, void *piece, size_t size_bytes)
 {
-    size_t size = pool_room(size_bytes);
+    size_t index = index_of(size_bytes);
     if (piece == NULL) return;
-    pool->used_bytes -= size;
-    if (size > POOL_PIECE_BYTES_MAX) {
-        give_back(pool, piece);
-        return;
-    }
-    void **first = &pool->free[size / POOL_STEP_BYTES];
-    *(void **)piece = *first;
-    *first = piece;
-    pool->free_bytes += size;
-    for (int i = 0; i < 2 && *first != NULL && pool->free_bytes > FREE_BYTES_MIN + pool->used_bytes / FREE_PART; i++) {   /* two: fewer are allowed each time */
-        piece = *first;
-        *first = *(void **)piece;
-        pool->free_bytes -= size;
-        give_back(pool, piece);
-    }
+    pool->used_bytes -= pool_room(size_bytes);
+    if (index < POOL_SIZES) keep(pool, piece, index);
+    else free(piece);
+    if (has_fallen(pool)) trim(pool);
 }
 
 void pool_close(struct pool *pool)
 {
     INVARIANT(pool->used_bytes == 0 && pool->held_bytes == 0);
-    for (size_t i = 0; i < ARRAY_COUNT(pool->free); i++) {
-        for (void *piece = pool->free[i], *next; piece != NULL; piece = next) {
-            next = *(void **)piece;
-            free(piece);
-        }
-    }
+    give_back_all(pool);
 }

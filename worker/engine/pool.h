@@ -5,15 +5,16 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define POOL_STEP_BYTES 16u
-#define POOL_PIECE_BYTES_MAX 1024u       /* larger ones are the system's */
+#define POOL_SIZES 113u                  /* of pieces up to 64 KiB; larger ones are the system's */
 
 struct pool {                            /* zeroed is empty */
-    void *free[POOL_PIECE_BYTES_MAX / POOL_STEP_BYTES + 1];       /* by size: each piece begins with the next one */
+    void *free[POOL_SIZES];              /* by size: each piece begins with the next one */
+    uint32_t hand;                       /* the size that is next to give a piece back */
     size_t free_bytes;
     size_t used_bytes;                   /* what operators hold */
     size_t held_bytes;                   /* the same without spare room, each copy counted: equal for equal states, so they reach a limit together */
     size_t most_bytes;                   /* of these, since the system got back what was free */
+    size_t trimmed_bytes;                /* in use then; 0: hardly any */
 };
 /* What a piece of that size has room for. */
 size_t pool_room(size_t size_bytes);
