@@ -4,6 +4,7 @@
 
 #include "common/base/mem.h"
 #include "worker/engine/exact.h"
+#include "worker/engine/sort.h"
 #include "worker/engine/top.h"
 
 /* What is remembered of one argument. Several aggregates of it share a part: avg(t) and sum(t), stddev(t). */
@@ -388,11 +389,7 @@ static struct value part_result(const struct aggregates *a, enum aggregate kind,
 }
 
 /* ---- results of values ---- */
-static int compare_doubles(const void *a, const void *b)
-{
-    double x = *(const double *)a, y = *(const double *)b;
-    return (x > y) - (x < y);
-}
+static bool is_less(const void *a, const void *b) { return *(const double *)a < *(const double *)b; }
 /* The mean is rounded once: of 0.2 and 3 it is 1.6. */
 static double between(double a, double b, double part)
 {
@@ -402,7 +399,7 @@ static double between(double a, double b, double part)
 #define DURATION_MS_END 9223372036854775808.0               /* 2^63 */
 static struct value percentile(struct work *work, const struct value *column, uint32_t stride, uint64_t count, double p)
 {
-    double *numbers = work_alloc_structure(work, (count + 1) * sizeof *numbers);
+    double *numbers = work_alloc_structure(work, (2 * count + 1) * sizeof *numbers);
     uint64_t n = 0;
     for (uint64_t i = 0; numbers != NULL && i < count; i++)
         if (value_is_number(column[i * stride])) numbers[n++] = value_as_double(column[i * stride]);
@@ -410,7 +407,7 @@ static struct value percentile(struct work *work, const struct value *column, ui
     for (uint64_t i = 0; is_of_durations && numbers != NULL && i < count; i++)
         if (column[i * stride].kind == VALUE_DURATION) numbers[n++] = (double)column[i * stride].integer;
     if (n == 0) return value_null();
-    qsort(numbers, n, sizeof *numbers, compare_doubles);
+    sort_stable(numbers, numbers + count, n, sizeof *numbers, is_less);
     double rank = p * (double)(n - 1) / 100;
     uint64_t at = (uint64_t)rank;
     double result = at + 1 >= n ? numbers[at] : between(numbers[at], numbers[at + 1], rank - (double)at);
@@ -433,16 +430,35 @@ static struct value ema(const struct value *column, uint32_t stride, uint64_t co
     for (uint64_t i = 0; i < count; i++) add_ema(state, n, column[i * stride]);
     return ema_result(state);
 }
+/* Sorted, equal values stand side by side: unlike a table, that takes the same time whatever values a device sends. */
+struct seen {
+    uint64_t hash;            /* mostly it decides */
+    size_t at, length;        /* of its key */
+    const struct bytes_buffer *keys;
+};
+static struct text key_seen(const struct seen *seen) { return text_slice((const char *)seen->keys->data + seen->at, seen->length); }
+static bool is_seen_before(const void *a, const void *b)
+{
+    const struct seen *x = a, *y = b;
+    return x->hash != y->hash ? x->hash < y->hash : text_compare(key_seen(x), key_seen(y)) < 0;
+}
 static struct value count_distinct(struct work *work, const struct value *column, uint32_t stride, uint64_t count)
 {
-    struct store seen;
-    OWNED(bytes_buffer) memory = { 0 };
-    store_init(&seen, &(struct store_form){ .cells_max = UINT32_MAX }, 0);
-    for (uint64_t i = 0; i < count; i++)
-        if (column[i * stride].kind != VALUE_NULL) (void)store_make(&seen, key_of(work, &memory, column[i * stride]));
-    struct value result = value_int(seen.count);
-    store_free(&seen);
-    return result;
+    struct seen *seen = work_alloc_structure(work, (2 * count + 1) * sizeof *seen);
+    struct bytes_buffer *keys = &work->held;
+    uint64_t n = 0, repeated = 0;
+    if (seen == NULL) return value_null();
+    keys->length = 0;
+    for (uint64_t i = 0; i < count; i++) {
+        size_t at = keys->length;
+        if (column[i * stride].kind == VALUE_NULL) continue;
+        key_append(work, keys, column[i * stride]);
+        struct key key = { .data = (const char *)keys->data + at, .length = (uint32_t)(keys->length - at) };
+        seen[n++] = (struct seen){ .hash = key_hash(key, 0), .at = at, .length = key.length, .keys = keys };
+    }
+    sort_stable(seen, seen + count, n, sizeof *seen, is_seen_before);
+    for (uint64_t i = 1; i < n; i++) repeated += !is_seen_before(&seen[i - 1], &seen[i]);
+    return value_int((int64_t)(n - repeated));
 }
 
 __attribute__((noinline)) static struct value result_of_values(const struct aggregates *a, const struct program_aggregate *aggregate, struct work *work,

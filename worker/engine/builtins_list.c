@@ -1,4 +1,5 @@
 #include "worker/engine/builtins.h"
+#include "worker/engine/sort.h"
 
 /* A new array of `count` values, to be filled; NULL if it may not be made. */
 static struct value *new_items(struct vm *vm, uint64_t count)
@@ -155,15 +156,8 @@ BUILTIN(BUILTIN_ZIP)
     return value_array(pairs, length);
 }
 
-/* ---- sort: merging runs, so that equal values keep their order ---- */
-static void merge_runs(struct value *to, const struct value *from, size_t start, size_t middle, size_t end)
-{
-    size_t left = start, right = middle;
-    for (size_t at = start; at < end; at++) {
-        bool takes_right = left == middle || (right < end && value_compare(from[right], from[left]) == VALUE_BELOW);
-        to[at] = takes_right ? from[right++] : from[left++];
-    }
-}
+/* ---- sort ---- */
+static bool is_below(const void *a, const void *b) { return value_compare(*(const struct value *)a, *(const struct value *)b) == VALUE_BELOW; }
 
 /* Numbers only or strings only; charged for what comparing them all some fourteen times will cost. */
 static bool are_sortable(struct vm *vm, const struct value *items, uint32_t count)
@@ -181,19 +175,11 @@ BUILTIN(BUILTIN_SORT)
     uint32_t length;
     if (args[0].kind != VALUE_ARRAY) return value_null();
     const struct value *items = value_items(&vm->work, args[0], &length);
-    struct value *from = new_items(vm, length), *to = new_items(vm, length);
-    if (from == NULL || to == NULL || !are_sortable(vm, items, length)) return value_null();
-    copy_items(from, items, length);
-    for (size_t width = 1; width < length; width *= 2) {
-        for (size_t start = 0; start < length; start += 2 * width) {
-            size_t middle = start + width < length ? start + width : length;
-            merge_runs(to, from, start, middle, middle + width < length ? middle + width : length);
-        }
-        struct value *swap = from;
-        from = to;
-        to = swap;
-    }
-    return value_array(from, length);
+    struct value *sorted = new_items(vm, length), *spare = new_items(vm, length);
+    if (sorted == NULL || spare == NULL || !are_sortable(vm, items, length)) return value_null();
+    copy_items(sorted, items, length);
+    sort_stable(sorted, spare, length, sizeof *sorted, is_below);
+    return value_array(sorted, length);
 }
 
 BUILTIN(BUILTIN_RANGE)

@@ -1,8 +1,7 @@
 #include "worker/engine/key.h"
 
-#include <stdlib.h>
-
 #include "worker/engine/held.h"
+#include "worker/engine/sort.h"
 
 #define INT_LIMIT 9223372036854775808.0                     /* 2^63 */
 
@@ -23,10 +22,10 @@ static void append_tagged(struct bytes_buffer *memory, uint8_t tag, const void *
 }
 
 /* Members may stand in any order: by name, each name once. */
-static int compare_members(const void *a, const void *b)
+static bool is_name_before(const void *a, const void *b)
 {
     const struct value_member *x = a, *y = b;
-    return text_compare(x->key, y->key);
+    return text_compare(x->key, y->key) < 0;
 }
 
 static void append_length(struct bytes_buffer *memory, size_t length)
@@ -39,10 +38,10 @@ static void append_map(struct work *work, struct bytes_buffer *memory, struct va
 {
     uint32_t count;
     const struct value_member *members = value_members(work, v, &count);
-    struct value_member *sorted = work_alloc(work, (count + 1) * sizeof *sorted);
+    struct value_member *sorted = work_alloc(work, (2 * count + 1) * sizeof *sorted);
     if (sorted == NULL) count = 0;
     else if (count > 0) memcpy(sorted, members, count * sizeof *sorted);
-    if (count > 1) qsort(sorted, count, sizeof *sorted, compare_members);
+    if (count > 1) sort_stable(sorted, sorted + count, count, sizeof *sorted, is_name_before);
     append_length(memory, count);
     for (uint32_t i = 0; i < count; i++) {
         append_length(memory, sorted[i].key.length);
@@ -111,7 +110,10 @@ struct value key_value(struct work *work, struct key key)
     int64_t bits = 0;
     if (key.more > 0) return value_as_written(work, key);
     if (v.kind == VALUE_STRING) return value_string(text_slice(key.data + 1, key.length - 1));
-    if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) return value_null();     /* too long to be kept as it was written */
+    if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) {     /* too long to be kept as it was written */
+        work_fault(work);
+        return value_null();
+    }
     if (v.kind == VALUE_BOOL) return value_bool(key.data[1] != 0);
     if (v.kind != VALUE_NULL) memcpy(&bits, key.data + 1, sizeof bits);
     return (struct value){ .kind = v.kind, .integer = bits };
@@ -129,7 +131,8 @@ bool key_is_good(struct key key)
     return value_skip(&scalar) && scalar.length == 0;
 }
 
-/* Multiplies to 128 bits and folds them (Wang Yi, wyhash). Keys come from devices: who does not know the seed cannot make them collide. */
+/* Multiplies to 128 bits and folds them (Wang Yi, wyhash). Keys come from devices: who does not know the seed cannot make them collide.
+ * For that both factors must depend on it: one that a key can make 0 wipes out the seed, and all that came before. */
 static inline uint64_t fold(uint64_t a, uint64_t b)
 {
     uint128 product = (uint128)a * b;
@@ -141,12 +144,12 @@ uint64_t key_hash(struct key key, uint64_t seed)
 {
     if (key.length == 0) return 0;
     const char *at = key.data + 1;                          /* see key_equal */
-    uint64_t hash = seed ^ odd[0], a = 0, b = 0;
+    uint64_t hash = seed ^ odd[0], mask = hash * odd[1], a = 0, b = 0;
     size_t left = key.length - 1;
     for (; left > 16; at += 16, left -= 16) {
         memcpy(&a, at, 8);
         memcpy(&b, at + 8, 8);
-        hash = fold(a ^ odd[1], b ^ hash);
+        hash = fold(a ^ mask, b ^ hash);
     }
     if (left >= 8) {                                        /* two words that may overlap; the length tells them apart */
         memcpy(&a, at, 8);
@@ -157,5 +160,5 @@ uint64_t key_hash(struct key key, uint64_t seed)
     } else if (left > 0) {
         a = (uint64_t)(uint8_t)at[0] << 16 | (uint64_t)(uint8_t)at[left / 2] << 8 | (uint8_t)at[left - 1];
     }
-    return fold(odd[2] ^ key.length ^ (uint64_t)(uint8_t)key.data[0] << 32, fold(a ^ odd[1], b ^ hash));
+    return fold(odd[2] ^ key.length ^ (uint64_t)(uint8_t)key.data[0] << 32, fold(a ^ mask, b ^ hash));
 }

@@ -10,6 +10,7 @@
 #include "worker/engine/streams.h"
 
 #define NO_STEP UINT8_MAX
+#define UNPACKED_BYTES_PER_STEP 8u
 #define EXACT_MAX (INT64_C(1) << 53)          /* ints up to here are the same as floats */
 
 struct run {                  /* all that most events ask for */
@@ -63,7 +64,7 @@ static const struct held *share(struct offer *offer, uint32_t index)
 static void forget_shared(struct offer *offer)
 {
     const struct match *m = offer->stage->own;
-    for (uint32_t i = 0; offer->shared_known >> i > 0 && i < m->program->captures_count; i++)
+    for (uint32_t i = 0; i < MATCH_SHARED_MAX && offer->shared_known >> i > 0; i++)
         if (m->shared[i].form == HELD_SHARED) held_clear(&offer->stage->store.pool, &m->shared[i]);
 }
 __attribute__((noinline)) static void capture_own(struct offer *offer, const struct program_capture *capture, struct held *held)
@@ -145,6 +146,18 @@ static inline bool fits_alone(struct offer *offer, const struct program_conditio
     if (condition->predicate != PROGRAM_NONE) return predicate_is_true(p->predicates, &p->vm, predicate_get(p->predicates, condition->predicate));
     return value_is_true(vm_evaluate(&p->vm, &condition->code));
 }
+/* Those that the code reads. The events of a loop are unpacked for each run: that costs steps. False: they are spent. */
+static bool give_captures(struct offer *offer, const struct program_code *code, const struct held *row)
+{
+    const struct match *m = offer->stage->own;
+    struct work *work = &offer->p->vm.work;
+    for (const struct instruction *in = &offer->p->program->instructions[code->start], *end = in + code->count; in < end; in++) {
+        if (in->opcode != OP_GIVEN) continue;
+        if (row[in->a].kind == VALUE_ARRAY && !work_charge(work, row[in->a].length / UNPACKED_BYTES_PER_STEP)) return false;
+        m->given[in->a] = held_get_field(&row[in->a], work);
+    }
+    return true;
+}
 static bool fits_captures(struct offer *offer, const struct program_condition *condition, const struct held *row)
 {
     const struct match *m = offer->stage->own;
@@ -155,8 +168,7 @@ static bool fits_captures(struct offer *offer, const struct program_condition *c
         if (!is_comparison_true(&p->vm.work, comparison->kind, own, held_get_field(&row[comparison->capture], &p->vm.work))) return false;
     }
     if (condition->rest.count == 0) return !work_is_spent(&p->vm.work);
-    for (uint32_t i = 0; i < m->program->captures_count; i++)
-        if (m->program->captures[i].kind != PROGRAM_CAPTURE_ITEM) m->given[i] = held_get_field(&row[i], &p->vm.work);
+    if (!give_captures(offer, &condition->rest, row)) return false;
     p->vm.event = offer->event;
     p->vm.given = m->given;
     return value_is_true(vm_evaluate(&p->vm, &condition->rest));

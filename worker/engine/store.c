@@ -301,9 +301,9 @@ static void row_make_room(struct store_timers *t)
     if (t->first > 0) memmove(t->row, t->row + t->first, count * sizeof *t->row);
     t->first = 0;
     t->end = count;
-    bool is_good = count < t->capacity / 4 * 3 && (count >= t->capacity / 8 || t->capacity <= TIMERS_OLD_MIN);
+    bool is_good = count < t->capacity - t->capacity / 6 && (count >= t->capacity / 8 || t->capacity <= TIMERS_OLD_MIN);
     if (is_good) return;
-    t->capacity = count < TIMERS_OLD_MIN / 4 ? TIMERS_OLD_MIN / 4 : count + count / 4;
+    t->capacity = count < TIMERS_OLD_MIN / 8 ? TIMERS_OLD_MIN / 4 : count + count / 4 + TIMERS_OLD_MIN / 8;     /* good next time, if there are as many */
     t->row = mem_realloc_array(t->row, t->capacity, sizeof *t->row);
 }
 static inline void timers_push(struct store_timers *t, struct store_entry entry)

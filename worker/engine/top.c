@@ -1,6 +1,6 @@
 #include "worker/engine/top.h"
 
-#include <stdlib.h>
+#include "worker/engine/sort.h"
 
 static enum value_order compare_ranks(struct value a, struct value b)
 {
@@ -81,25 +81,22 @@ struct value top_result(const struct top *top, struct work *work)
 /* ---- of all values ---- */
 struct ranked {
     struct value rank, shown;
-    uint64_t at;
 };
-static int compare_ranked(const void *a, const void *b)
+static bool is_greater(const void *a, const void *b)
 {
     const struct ranked *x = a, *y = b;
-    enum value_order order = compare_ranks(x->rank, y->rank);
-    if (order == VALUE_ABOVE) return -1;
-    return order == VALUE_BELOW || x->at > y->at ? 1 : -1;
+    return compare_ranks(x->rank, y->rank) == VALUE_ABOVE;
 }
 struct value top_of_values(struct work *work, const struct value *ranks, const struct value *shown, uint32_t stride, uint64_t count, uint32_t n)
 {
-    struct ranked *all = work_alloc_structure(work, (count + 1) * sizeof *all);
-    struct value *items = work_alloc_structure(work, n * sizeof *items);
+    struct ranked *all = work_alloc_structure(work, (2 * count + 1) * sizeof *all);
+    struct value *items = work_alloc_structure(work, (count < n ? count + 1 : n) * sizeof *items);
     uint64_t ranked = 0, same = 0;
     if (all == NULL || items == NULL) return value_null();
     for (uint64_t i = 0; i < count; i++)
-        if (value_rank(ranks[i * stride].kind) > 0) all[ranked++] = (struct ranked){ .rank = ranks[i * stride], .shown = shown[i * stride], .at = i };
+        if (value_rank(ranks[i * stride].kind) > 0) all[ranked++] = (struct ranked){ .rank = ranks[i * stride], .shown = shown[i * stride] };
     if (ranked == 0) return value_null();
-    qsort(all, ranked, sizeof *all, compare_ranked);
+    sort_stable(all, all + count, ranked, sizeof *all, is_greater);
     for (; same < ranked && same < n && value_rank(all[same].rank.kind) == value_rank(all[0].rank.kind); same++) items[same] = all[same].shown;
     return value_array(items, same);
 }

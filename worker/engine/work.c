@@ -39,6 +39,7 @@ void work_batch_end(struct work *work)
     if (work->bytes_used > WORK_KEPT_BYTES) arena_free(&work->arena);
     else arena_reset(&work->arena);
     if (work->text.capacity > TEXT_KEPT_BYTES) text_builder_free(&work->text);
+    if (work->held.capacity > WORK_KEPT_BYTES) bytes_buffer_free(&work->held);
     work->bytes_used = 0;
 }
 

@@ -1,4 +1,5 @@
-/* No malloc per event: after warm-up nothing on the hot path asks for memory, neither for a filter nor for what emit builds. */
+/* No malloc per event: after warm-up nothing on the hot path asks for memory, neither for a filter, nor for what emit builds, nor for operators
+ * that remember. */
 #include <stdlib.h>
 
 #include "common/base/err.h"
@@ -124,4 +125,69 @@ TEST(many_streams_over_one_input_allocate_nothing)
     }
     check_streams(text_builder_view(&source));
     text_builder_free(&source);
+}
+
+/* ---- operators that remember ---- */
+#define ROUND 3000u                      /* events, one each ms: all rounds are the same */
+#define ALLOCATIONS_MAX 200u             /* of a round */
+
+static void run_rounds(struct pipeline *pipeline, unsigned first, unsigned end, unsigned devices)
+{
+    static const char *const states[] = { "run", "run", "run", "stop", "a state whose name needs a piece of memory", "", "run" };
+    for (unsigned now = first * ROUND; now < end * ROUND; now++) {
+        char event[160];
+        struct pipeline_result result;
+        unsigned i = now % ROUND;
+        int length = snprintf(event, sizeof event, "{\"type\":\"%s\",\"k\":%u,\"v\":%u.5,\"s\":\"%s\",\"o\":{\"w\":[%u]},\"ts\":%u}", i % 7 == 3 ? "B" : "A",
+                              i % devices, i * 37 % 101, states[i / 2 % ARRAY_COUNT(states)], i % 9, now + i % 5);
+        pipeline_input(pipeline, 0, TEXT("in"), bytes_of(event, (size_t)length), now, &result);
+        if (i % 4 == 3) pipeline_batch_end(pipeline);
+    }
+}
+
+/* Tables grow and shrink with the number of partitions, and the arena with many results at once: a few allocations remain for each end of windows. */
+static void check_remembering(const char *stream, unsigned devices, bool has_event_time)
+{
+    struct text_builder source = { 0 };
+    struct diag_list why = { 0 };
+    struct program *program = NULL;
+    struct pipeline *pipeline = NULL;
+    uint64_t outputs = 0;
+    const char *time = has_event_time ? ", time: ts, allowed_lateness: 100ms" : "";
+    text_append_format(&source, "connector Mq = mqtt(host: \"localhost\")\nstream As = A.from(Mq, topic: \"in\"%s)\nstream Bs = B.from(Mq, topic: \"in\"%s)\n"
+                       "stream S = %s\n", time, time, stream);
+    CHECK_INT(vpl_compile(&program, text_builder_view(&source), &(struct vpl_options){ .mode = VPL_SIMULATE }, &why), 0);
+    CHECK_INT(pipeline_create(&pipeline, program, &(struct pipeline_options){ .on_output = on_output, .self = &outputs }, &why), 0);
+    run_rounds(pipeline, 0, 6, devices);
+    uint64_t before = allocations_so_far();
+    run_rounds(pipeline, 6, 7, devices);
+    uint64_t count = allocations_so_far() - before;
+    if (outputs == 0 || count > ALLOCATIONS_MAX) printf("%s, %u devices: %u allocations, %u outputs\n", stream, devices, (unsigned)count, (unsigned)outputs);
+    CHECK(outputs > 0 && count <= ALLOCATIONS_MAX);
+    pipeline_free(pipeline);
+    program_free(program);
+    diag_list_free(&why);
+    text_builder_free(&source);
+}
+
+#define EACH "A.partition_by(k)"
+#define SUMS ".aggregate(n: count(), a: avg(v), m: max(s), l: last(o), d: stddev(v), wide: sum(v * 1e200), t: top(3, v, s))"
+#define OF_VALUES ".aggregate(m: median(v), u: count_distinct(v), c: collect(s), t: top(200, v), e: ema(v, 3))"
+
+TEST(operators_that_remember_allocate_nothing_per_event_once_they_are_warm)
+{
+    static const char *const streams[] = {
+        EACH ".aggregate(a: avg(v), m: max(s))", EACH ".window(1s)" SUMS, EACH ".window(2s, sliding: 500ms)" SUMS,
+        EACH ".window(session: 3ms)" SUMS, EACH ".window(3)" SUMS,
+        EACH ".window(3, sliding: 1)" SUMS, EACH ".window(while: s)" SUMS, EACH ".window(1s, keep: 2s)" SUMS, "A.window(1s).partition_by(k)" SUMS,
+        EACH ".window(1s)", EACH ".window(1s)" OF_VALUES, "A.window(200, sliding: 10)" OF_VALUES, EACH ".changed()", EACH ".debounce(3ms)",
+        EACH ".throttle(1s)", EACH ".emit(d: v - prev(v, 3), p: prev(s))", EACH ".distinct(o)", EACH ".limit(5)", "A.lookup(B, k).emit(found: B)",
+        "join(A, B).on(k).window(4s)", "A as a -> B where k == a.k as b .within(4s)", "all A as a -> B as b .partition_by(k).within(4s)",
+        "A as a -> A where v > a.v as b -> A where v > b.v as c .partition_by(k).within(4s).emit(a: a.s, c: c.v)",
+        "A as a .not(A where k == a.k).within(3ms)", "timer(1ms).emit(at: now())",
+    };
+    for (size_t i = 0; i < ARRAY_COUNT(streams); i++) {
+        check_remembering(streams[i], 10, i % 2 == 0);
+        check_remembering(streams[i], 500, i % 2 == 1);
+    }
 }

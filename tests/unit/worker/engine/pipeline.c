@@ -668,3 +668,70 @@ TEST(values_that_no_array_holds_are_left_out_of_collect_and_counted)
     CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 1);
     rig_close(&rig);
 }
+
+/* Its result looks like that of events without a key. */
+TEST(a_key_that_is_too_long_to_be_shown_is_counted)
+{
+    struct rig rig;
+    struct text_builder payload = { 0 };
+    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream W = E.from(Mq, topic: \"in\").partition_by(k).aggregate(k, n: count())\n"));
+    CHECK(strstr(give(&rig, 0, "in", "{}"), "{\"n\":1}") != NULL);
+    CHECK(strstr(give(&rig, 0, "in", "{\"k\":{\"a\":[1]}}"), "{\"k\":{\"a\":[1]},\"n\":1}") != NULL);
+    CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 0);
+    text_append_format(&payload, "{\"k\":[\"%070000d\"]}", 0);
+    CHECK(strstr(give(&rig, 0, "in", text_builder_cstr(&payload)), "{\"n\":1}") != NULL);
+    CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 1);
+    text_builder_free(&payload);
+    rig_close(&rig);
+}
+
+/* Each has a timer, too. */
+TEST(of_more_than_a_million_keys_in_one_second_the_oldest_go_and_are_counted)
+{
+    struct rig rig;
+    char payload[64];
+    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
+                         "stream W = E.from(Mq, topic: \"in\").partition_by(k).window(1s).aggregate(k, n: count()).where(k <= 10 or n != 1)\n"));
+    for (unsigned i = 0; i < LIMIT_PARTITIONS_MAX + 10; i++) {
+        (void)snprintf(payload, sizeof payload, "{\"k\":%u}", i);
+        (void)give(&rig, 0, "in", payload);
+    }
+    CHECK_INT((int64_t)pipeline_measure(rig.pipeline), 10);
+    CHECK_INT((int64_t)pipeline_operator(rig.pipeline, 1).partitions, LIMIT_PARTITIONS_MAX);
+    pipeline_advance(rig.pipeline, 2000);
+    CHECK(strstr(text_builder_cstr(&rig.said), "{\"k\":10,\"n\":1}") != NULL);
+    CHECK_INT(pipeline_counters(rig.pipeline)->outputs_terminal, 1);
+    (void)pipeline_measure(rig.pipeline);
+    CHECK_INT((int64_t)pipeline_operator(rig.pipeline, 1).events_out, LIMIT_PARTITIONS_MAX);
+    CHECK(!pipeline_has_state(rig.pipeline));
+    rig_close(&rig);
+}
+
+TEST(a_loop_that_reads_its_own_events_takes_no_more_than_it_may_of_ten_thousand_equal_ones)
+{
+    struct rig rig;
+    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\")\n"
+                         "stream S = all In where v >= a.v as a -> In where v == 0 as b .within(1m).where(len(a) > 1).emit(n: len(a))\n"));
+    for (unsigned i = 0; i < 10000; i++) CHECK_STR(give(&rig, 0, "in", "{\"v\":1}"), "");
+    CHECK_INT((int64_t)pipeline_measure(rig.pipeline), 10000 - LIMIT_MATCH_LOOP_EVENTS_MAX);
+    CHECK(strstr(give(&rig, 0, "in", "{\"v\":0}"), "{\"n\":1000}") != NULL);
+    CHECK_INT(pipeline_counters(rig.pipeline)->outputs_terminal, 1);
+    rig_close(&rig);
+}
+
+/* Each event begins a run, and each run has all events since: what a condition unpacks of them costs steps, what it does not read costs none. */
+TEST(runs_that_unpack_their_loops_for_each_event_spend_steps)
+{
+    static const char *const reads[] = { "b.v", "b[-1].v" };
+    for (size_t k = 0; k < ARRAY_COUNT(reads); k++) {
+        struct rig rig;
+        char text[1024];
+        (void)snprintf(text, sizeof text, "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\")\n"
+                       "stream S = In as a -> all In where v + 0 >= %s as b -> In where v == 0 .within(1m).emit(first: b[0].v)\n", reads[k]);
+        CHECK(rig_open(&rig, text));
+        (void)snprintf(text, sizeof text, "{\"v\":1,\"s\":\"%0900d\"}", 0);
+        for (unsigned i = 0; i < 150; i++) CHECK_STR(give(&rig, 0, "in", text), "");
+        CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval > 0, k == 1);
+        rig_close(&rig);
+    }
+}

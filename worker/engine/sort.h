@@ -1,0 +1,26 @@
+/* Sorting on the hot path, by merging runs. Not qsort: that asks for memory, and whether equal items keep their order depends on the C library. */
+#pragma once
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <string.h>
+
+/* `spare` has room for as many items. Inlined by force: then the size and the comparison are known. */
+__attribute__((always_inline)) static inline void sort_stable(void *items, void *spare, size_t count, size_t size,
+                                                              bool (*is_before)(const void *a, const void *b))
+{
+    char *from = items, *to = spare;
+    for (size_t width = 1; width < count; width *= 2) {
+        for (size_t start = 0; start < count; start += 2 * width) {
+            size_t middle = start + width < count ? start + width : count, end = middle + width < count ? middle + width : count;
+            for (size_t at = start, left = start, right = middle; at < end; at++) {
+                bool takes_right = left == middle || (right < end && is_before(from + right * size, from + left * size));
+                memcpy(to + at * size, from + (takes_right ? right++ : left++) * size, size);
+            }
+        }
+        char *merged = to;
+        to = from;
+        from = merged;
+    }
+    if (from != items) memcpy(items, from, count * size);
+}
