@@ -249,10 +249,11 @@ LINE_END = 120                           # of what people read
 DOCUMENTS = {"docs/guide.md": "W033", "docs/vpl.md": "W031|W033"}         # and what an example may be warned of
 
 
-def check_example(perun, folder, program, events, wanted, ignored):
-    """A program, its messages and exactly what comes out; returns what is wrong."""
+def check_example(perun, folder, program, events, wanted, ignored, way=()):
+    """A program, its messages and exactly what comes out; returns what is wrong. A comment `# with --end flush` among the messages gives options."""
     (folder / "example.vpl").write_text(program, encoding="utf-8")
-    done = subprocess.run([perun, "simulate", "--topic", "-p", folder / "example.vpl", "-e", "-"], input=events, text=True, timeout=HANG_S,
+    options = " ".join(re.findall(r"^# with (--.*)$", events, re.M)).split() + list(way)
+    done = subprocess.run([perun, "simulate", "--topic", "-p", folder / "example.vpl", "-e", "-", *options], input=events, text=True, timeout=HANG_S,
                           stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     complaints = [line for line in done.stderr.splitlines() if re.search(r": (error|warning) (?!%s)" % ignored, line)]
     if done.returncode == 0 and done.stdout == wanted and not complaints:
@@ -285,7 +286,7 @@ def check_document(perun, folder, name, ignored):
         if [kind for kind, _ in blocks[:3]] != ["vpl", "events", "output"]:
             return 0, ["%s: example %d is not a program, its events and its output" % (name, count)]
         program, events, wanted = (text for _, text in blocks[:3])
-        failures += check_example(perun, folder, program, events, expand(wanted), ignored)
+        failures += [failure for way in WAYS.values() for failure in check_example(perun, folder, program, events, expand(wanted), ignored, way)][:1]
         del blocks[:3]
     return max(0, count - len(failures)), ["%s:\n%s" % (name, failure) for failure in failures]
 
