@@ -14,6 +14,7 @@
 #include "cli/simulate.h"
 #include "common/base/clock.h"
 #include "common/base/limits.h"
+#include "common/base/rng.h"
 #include "common/json/number.h"
 #include "common/json/scan.h"
 #include "common/json/value.h"
@@ -196,7 +197,7 @@ static void follow(struct simulation *s, struct simulation *follower)
     *follower->speaker = follower;
     follower->file.program = s->file.program;
     follower->pipeline = s->pipeline;
-    follower->pipeline.seed = 1;                            /* nothing may depend on it */
+    follower->pipeline.seed++;                              /* nothing may depend on it */
     follower->start_ms = s->start_ms;
     follower->now_ms = s->now_ms;
     pipeline_write_state(s->file.pipeline, &state);
@@ -527,7 +528,8 @@ static int run_program(struct simulation *s)
 static int simulate(const struct simulate_options *options, const struct simulated *as)
 {
     struct simulation s = { .options = options, .speaker = &(struct simulation *){ &s }, .has_caller = as != NULL };
-    s.pipeline = (struct pipeline_options){ .on_output = on_output, .self = s.speaker, .log_lines_per_s_max = UINT32_MAX, .is_replay = true };
+    s.pipeline = (struct pipeline_options){ .on_output = on_output, .self = s.speaker, .log_lines_per_s_max = UINT32_MAX, .is_replay = true,
+                                            .seed = rng_seed_from_system() };
     if (clock_parse_time(text_of(options->start), 0, &s.start_ms) != 0 || s.start_ms < 0)
         return command_usage("simulate", "--start takes a time from 1970 on, such as 2026-03-01T10:00:00Z");
     s.now_ms = (uint64_t)s.start_ms;

@@ -115,6 +115,7 @@
 #define LIMIT_TIMER_EVENTS_MAX 100000                    /* of a timer(d), when the clock jumps */
 #define LIMIT_MATCH_RUNS_MAX 10000u                      /* of a partition of a sequence */
 #define LIMIT_MATCH_LOOP_EVENTS_MAX 1000u                /* of a loop in a run */
+#define LIMIT_MATCH_LOOP_BYTES_MAX (16u << 20)           /* of the loops of all matches that one event completes: else 10,000 runs times 1,000 events */
 #define LIMIT_LOOP_TURNS_MAX 10000u
 #define LIMIT_PROCESS_EVENTS_MAX 10000u                  /* emitted by one `.process` for one event */
 #define LIMIT_EVALUATION_STEPS_MAX 1000000u              /* of each stream, per input or timer */

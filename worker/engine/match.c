@@ -383,14 +383,28 @@ static void pass_match(struct pipeline *p, struct stage *stage, struct key key, 
 }
 static bool is_run_over(const void *run) { return ((const struct run *)run)->is_over; }
 
+static uint64_t loop_bytes(const struct match *m, const struct held *row)
+{
+    uint64_t bytes = 0;
+    for (uint32_t i = 0; i < m->program->captures_count; i++)
+        if (m->program->captures[i].kind == PROGRAM_CAPTURE_EVENT && row[i].kind == VALUE_ARRAY) bytes += row[i].length;
+    return bytes;
+}
+
 /* What this turn has decided happens: matches leave in the order of their runs, then those that are over are forgotten. */
 static void finish_runs(struct pipeline *p, struct stage *stage, struct cell *cell, uint32_t first, uint32_t end)
 {
+    const struct match *m = stage->own;
     struct key key = { 0 };
+    uint64_t bytes = 0;
     if (stage->op->code.count > 0) key = cell_key(&stage->store, cell);
     for (uint32_t i = first; i < end; i++) {
         struct run *run = run_at(stage, cell, i);
-        if (run->is_matched) pass_match(p, stage, key, cell_row(&stage->store, cell, i));
+        const struct held *row = cell_row(&stage->store, cell, i);
+        if (!run->is_matched) continue;
+        if (bytes < LIMIT_MATCH_LOOP_BYTES_MAX) pass_match(p, stage, key, row);
+        else stage->store.evicted++;
+        if (m->keeps_loops) bytes += loop_bytes(m, row);
         run->is_matched = false;
     }
     cell_filter(&stage->store, cell, first, end, is_run_over);

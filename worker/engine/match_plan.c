@@ -100,6 +100,7 @@ static void find_captures(struct match *m)
         bool is_any = program->steps[capture->step].loop == PROGRAM_LOOP_ANY;
         if (capture->kind == PROGRAM_CAPTURE_COUNT) m->counts[capture->step] = i;
         if (capture->kind == PROGRAM_CAPTURE_EVENT) m->events[capture->step] = i;
+        m->keeps_loops |= capture->kind == PROGRAM_CAPTURE_EVENT && program_loop_is_open(program->steps[capture->step].loop);
         if (capture->kind == PROGRAM_CAPTURE_TIMES) m->times = i;
         if (capture->kind == PROGRAM_CAPTURE_COUNT && is_any) m->blank[i].kind = VALUE_INT;
         else if (capture->kind == PROGRAM_CAPTURE_EVENT && is_any) m->blank[i] = (struct held){ .kind = VALUE_ARRAY, .length = sizeof(uint32_t) };

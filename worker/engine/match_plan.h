@@ -31,6 +31,7 @@ struct match {                /* made at load */
     uint32_t group_steps[PROGRAM_GROUPS_MAX + 1];           /* where each begins */
     int64_t length_ms;        /* unless it has_more: the time that every run has; or STORE_NEVER */
     bool has_more;
+    bool keeps_loops;         /* with all their events */
     bool matches_once;        /* else a last loop lives on after its match, to give one with each further event */
     bool *wakes;              /* by input: an event that comes by it can go into a run, or end one */
     uint32_t *counts;         /* by step: the capture that counts its events; or PROGRAM_NONE */

@@ -735,3 +735,22 @@ TEST(runs_that_unpack_their_loops_for_each_event_spend_steps)
         rig_close(&rig);
     }
 }
+
+/* Each run gives a match with each event, and that has all events since the run began. Of 250 runs the i-th has 251 - i events of 1 KiB: 32 MB. */
+TEST(of_matches_whose_loops_are_too_much_for_one_event_the_later_ones_are_left_out_and_counted)
+{
+    static const unsigned runs[] = { 150, 250 };
+    for (size_t k = 0; k < ARRAY_COUNT(runs); k++) {
+        struct rig rig;
+        char text[1100];
+        CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\")\n"
+                             "stream S = In where v == 1 as a -> all In where v > 0 as b -> In where v == 0 .within(1m).emit(first: b[0].v)\n"));
+        (void)snprintf(text, sizeof text, "{\"v\":1,\"s\":\"%01000d\"}", 0);
+        for (unsigned i = 0; i <= runs[k]; i++) CHECK_STR(give(&rig, 0, "in", text), "");
+        (void)give(&rig, 0, "in", "{\"v\":0}");
+        uint64_t left_out = pipeline_measure(rig.pipeline);
+        CHECK_INT(pipeline_counters(rig.pipeline)->outputs_terminal + left_out, runs[k]);
+        CHECK_INT(left_out > 0, k == 1);
+        rig_close(&rig);
+    }
+}
