@@ -60,6 +60,7 @@ struct simulation {
     struct unused late;
     struct missing_fields missing;
     struct text_builder reasons;         /* where the current event ended, and why */
+    bool is_held;                        /* an operator has it */
     int write_errno;                     /* why standard output failed, 0: it did not */
     struct simulation **speaker;         /* whose outputs those of its pipeline are: what the pipeline knows of us */
     struct simulation *follower;         /* has the same inputs and shows nothing; NULL: there is none */
@@ -136,7 +137,9 @@ static void on_output(void *self, const struct pipeline_output *output)
 static void on_reason(void *self, const struct pipeline_reason *reason)
 {
     struct simulation *s = *(struct simulation **)self;
-    if (s->is_follower || s->reasons.length >= REASONS_BYTES_MAX) return;
+    if (s->is_follower) return;
+    s->is_held |= reason->is_held;
+    if (s->reasons.length >= REASONS_BYTES_MAX) return;
     text_append_format(&s->reasons, "%s%.*s: %.*s", s->reasons.length == 0 ? ": " : "; ", TEXT_ARGS(reason->stream), TEXT_ARGS(reason->text));
 }
 
@@ -317,10 +320,12 @@ static void finish_input(struct simulation *s, const struct pipeline_result *res
         fflush(stdout);                                     /* the fate stands behind what the event caused */
         progress_clear(&s->progress);
         const char *reason = explanation_why(result), *mark = result->fate == PIPELINE_UNROUTED || result->is_of_another ? ": " : " ";
-        fprintf(stderr, "event %" PRIu64 ": %s%s%s%s\n", s->events, pipeline_fate_names[result->fate], reason == NULL ? "" : mark,
-                reason == NULL ? "" : reason, text_builder_cstr(&s->reasons));
+        const char *fate = explanation_fate(result, !s->options->has_reasons || result->outputs > 0, s->is_held || s->reasons.length == 0);
+        fprintf(stderr, "event %" PRIu64 ": %s%s%s%s\n", s->events, fate, reason == NULL ? "" : mark, reason == NULL ? "" : reason,
+                text_builder_cstr(&s->reasons));
     }
     text_builder_clear(&s->reasons);
+    s->is_held = false;
     pipeline_batch_end(s->file.pipeline);
 }
 

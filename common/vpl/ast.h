@@ -93,7 +93,7 @@ struct map_entry_expr {
 struct expr {
     enum expr_kind kind;
     struct position at;
-    uint32_t from, to;        /* where it stands in the source, if it is an operand of `and`, or all there is; else 0 */
+    uint32_t from, to;        /* where it stands in the source, if it is an operand of `and`, an atom, an access, or all there is; else 0 */
     enum opcode opcode;       /* unary: OP_NOT OP_NEGATE OP_BIT_NOT; is null: OP_IS_NULL OP_IS_NOT_NULL */
     bool is_inclusive;        /* range */
     struct expr_list operands;                /* call, chain, unary, is null, access: 1, array, if: condition then else, range: 2 */

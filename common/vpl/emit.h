@@ -88,6 +88,8 @@ void emit_read_function(struct emitter *e, uint32_t function);
 bool path_set_add(struct emitter *e, struct path_set *set, const struct path_set *more);      /* true if it grew */
 struct program_reads emit_reads(struct emitter *e, const struct path_set *set);
 
+static inline bool is_looked_up(const struct expr *name) { return name->kind == EXPR_NAME && name->resolved == RESOLVED_LOOKED_UP; }
+
 /* emit_expr.c */
 struct program_code emit_expr_code(struct emitter *e, const struct expr *expr);      /* NULL: no code */
 /* The path that the expression is as a whole, or NONE. */

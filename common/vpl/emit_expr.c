@@ -121,11 +121,6 @@ static uint32_t path_segments(const struct expr *access, struct text *segments, 
     return count;
 }
 
-static bool is_looked_up(const struct expr *name)
-{
-    return name->kind == EXPR_NAME && name->resolved == RESOLVED_LOOKED_UP;
-}
-
 uint32_t emit_path_of(struct emitter *e, const struct expr *expr)
 {
     struct text segments[PATH_SEGMENTS_MAX];

@@ -180,28 +180,60 @@ static struct text clause_text(struct emitter *e, const struct expr *clause)
     return emit_text(e, text_builder_view(&line));
 }
 
-static void emit_clauses(struct emitter *e, const struct expr *expr)
+#define TERMS_MAX 8u /* shown of one clause */
+
+struct terms {
+    struct emitter *e;
+    struct program_term items[TERMS_MAX];
+    uint32_t count;
+};
+
+/* `table is null` reads nothing of a row, and must not begin to: programs with clauses remember the same as those without. */
+static bool collect_term(void *self, struct expr *expr)
+{
+    struct terms *terms = self;
+    bool has_table = (expr->kind == EXPR_ACCESS || expr->kind == EXPR_IS_NULL) && is_looked_up(expr->operands.items[0]);
+    if (!has_table && !is_looked_up(expr) && !(expr->kind == EXPR_CALL && expr->is_given)) return true;
+    if (expr->kind == EXPR_IS_NULL || terms->count == TERMS_MAX) return false;
+    struct text text = clause_text(terms->e, expr);
+    for (uint32_t i = 0; i < terms->count; i++)
+        if (text_equal(terms->items[i].text, text)) return false;
+    terms->items[terms->count++] = (struct program_term){ .text = text, .code = emit_expr_code(terms->e, expr) };
+    return false;
+}
+
+static void emit_clauses(struct emitter *e, struct expr *expr, uint32_t branch)
 {
     bool is_and = expr->kind == EXPR_CHAIN && expr->links.items[0].opcode == OP_AND;
-    for (uint32_t i = 0; is_and && i < expr->operands.count; i++) emit_clauses(e, expr->operands.items[i]);
+    for (uint32_t i = 0; is_and && i < expr->operands.count; i++) emit_clauses(e, expr->operands.items[i], branch);
     if (is_and) return;
     struct path_set reads = { 0 }, *outer = e->reads;
     e->reads = &reads;
-    struct program_clause clause = { .text = clause_text(e, expr), .code = emit_expr_code(e, expr) };
+    struct program_clause clause = { .text = clause_text(e, expr), .code = emit_expr_code(e, expr), .line = expr->at.line, .branch = branch };
+    struct terms terms = { .e = e };
+    expr_visit(expr, collect_term, &terms);
+    clause.terms = emit_keep(e, terms.items, terms.count, sizeof *terms.items);
+    clause.terms_count = terms.count;
     clause.reads = emit_reads(e, &reads);
     e->reads = outer;
     PUSH(e->front, &e->clauses, clause);
 }
 
-static struct program_operator emit_where(struct emitter *e, const struct expr *condition)
+/* Of conditions of which one must be true. NULL: nobody asks for them. */
+static const struct program_clause *keep_clauses(struct emitter *e, const struct expr_list *conditions, uint32_t *count)
+{
+    if (!e->front->options->has_clauses) return NULL;
+    e->clauses.count = 0;
+    for (uint32_t i = 0; i < conditions->count; i++) emit_clauses(e, conditions->items[i], i);
+    *count = e->clauses.count;
+    return emit_keep(e, e->clauses.items, e->clauses.count, sizeof *e->clauses.items);
+}
+
+static struct program_operator emit_where(struct emitter *e, struct expr *condition)
 {
     struct program_operator op = { .kind = OPERATOR_WHERE, .word = "where", .path = PROGRAM_NONE };
     op.code = emit_condition(e, condition, &op.predicate);
-    if (!e->front->options->has_clauses) return op;
-    e->clauses.count = 0;
-    emit_clauses(e, condition);
-    op.clauses_count = e->clauses.count;
-    op.clauses = emit_keep(e, e->clauses.items, e->clauses.count, sizeof *e->clauses.items);
+    op.clauses = keep_clauses(e, &(struct expr_list){ .items = &condition, .count = 1 }, &op.clauses_count);
     return op;
 }
 
@@ -368,17 +400,18 @@ struct expr *emit_joined(struct emitter *e, enum opcode opcode, const struct exp
     return chain;
 }
 
-/* All branches of one source as one condition: the event is delivered once, however many accept it. NULL: always. */
-static struct expr *joined_condition(struct emitter *e, const struct stream_decl *stream, uint32_t first)
+/* All branches of one source as one condition: the event is delivered once, however many accept it. */
+static void emit_branches(struct emitter *e, const struct stream_decl *stream, uint32_t first, struct program_input *input)
 {
     struct expr_list conditions = { 0 };
     for (uint32_t i = first; i < stream->branches.count; i++) {
         const struct step *branch = &stream->branches.items[i];
         if (!is_same_source(&stream->branches.items[first], branch)) continue;
-        if (branch->where == NULL) return NULL;
+        if (branch->where == NULL) return;
         PUSH(e->front, &conditions, branch->where);
     }
-    return emit_joined(e, OP_OR, &conditions);
+    input->code = emit_condition(e, emit_joined(e, OP_OR, &conditions), &input->predicate);
+    input->clauses = keep_clauses(e, &conditions, &input->clauses_count);
 }
 
 static uint32_t emit_merge(struct emitter *e, const struct stream_decl *stream, struct program_input *inputs)
@@ -388,10 +421,8 @@ static uint32_t emit_merge(struct emitter *e, const struct stream_decl *stream, 
         bool is_first = true;
         for (uint32_t j = 0; j < i && is_first; j++) is_first = !is_same_source(&stream->branches.items[j], &stream->branches.items[i]);
         if (!is_first) continue;
-        struct expr *condition = joined_condition(e, stream, i);
         inputs[count] = input_of(e, &stream->branches.items[i]);
-        if (condition != NULL) inputs[count].code = emit_condition(e, condition, &inputs[count].predicate);
-        count++;
+        emit_branches(e, stream, i, &inputs[count++]);
     }
     return count;
 }
@@ -461,12 +492,13 @@ static void emit_chain(struct emitter *e, const struct stream_decl *decl, struct
     for (const struct op *op = decl->ops.items, *end = op + decl->ops.count; op < end; op++) {
         if (op->is_of_match || op->info->id == OP_ID_CONTEXT || is_of_from(op)) continue;
         struct program_operator *next = &operators[out->operators_count++];
-        const char *word = op->info->name;
+        const struct op *named = op;
         if (op->info->id == OP_ID_WINDOW || op->info->id == OP_ID_AGGREGATE) op = emit_windowed(e, decl, op, next);
         else if (op->info->id == OP_ID_LOOKUP) *next = emit_table(e, op, out, inputs);
         else if (emit_recall(e, op, next)) *(next = &operators[out->operators_count++]) = emit_operator(e, decl, op);
         else *next = emit_operator(e, decl, op);
-        next->word = word;
+        next->word = named->info->name;
+        next->line = named->name.at.line;
         if (is_rebuilding(next)) e->reads = e->own_reads;
         else if (is_taking_all(next) && e->reads != e->own_reads) e->reads->is_all = true;
     }

@@ -282,9 +282,18 @@ static bool is_method(const struct parser *p)
         && !(parser_peek_at(p, 2)->is_first && p->brackets == 0);
 }
 
+static struct expr *with_place(const struct parser *p, struct expr *expr, uint32_t first)
+{
+    if (expr == NULL) return NULL;
+    expr->from = p->tokens.items[first].from;
+    expr->to = p->tokens.items[p->at - 1].to;
+    return expr;
+}
+
 struct expr *parse_primary(struct parser *p)
 {
-    struct expr *expr = parse_atom(p), *access = NULL;
+    uint32_t first = p->at;
+    struct expr *expr = with_place(p, parse_atom(p), first), *access = NULL;
     while (expr != NULL && (parser_is(p, TOKEN_DOT) || parser_is(p, TOKEN_SAFE_DOT) || parser_is(p, TOKEN_BRACKET_OPEN))) {
         if (is_method(p)) {
             if (p->is_step) break;
@@ -299,7 +308,7 @@ struct expr *parse_primary(struct parser *p)
         }
         PUSH(p->front, &access->suffixes, suffix);
     }
-    return access == NULL ? expr : access;
+    return access == NULL ? expr : with_place(p, access, first);
 }
 
 /* A minus right in front of a number is part of it: -9223372036854775808 exists, 9223372036854775808 does not. */
@@ -460,14 +469,6 @@ static struct expr *parse_compare(struct parser *p)
     if (peek_operator(p, LEVEL_COMPARE, &opcode) == 0 && !parser_is_word(p, "is")) return left;
     parser_fail(p, "the end of the comparison", "for `a < b < c` write `a < b and b < c`");
     return NULL;
-}
-
-static struct expr *with_place(const struct parser *p, struct expr *expr, uint32_t first)
-{
-    if (expr == NULL) return NULL;
-    expr->from = p->tokens.items[first].from;
-    expr->to = p->tokens.items[p->at - 1].to;
-    return expr;
 }
 
 static struct expr *parse_level(struct parser *p, enum level level)

@@ -387,11 +387,19 @@ struct program_lookup {
     uint32_t columns_count;
 };
 
+struct program_term {         /* what a condition reads beside its event: prev(x), a field of a table */
+    struct text text;         /* as it was written, on one line */
+    struct program_code code;
+};
 /* Of a condition: one of the parts that must all be true (`and`). */
 struct program_clause {
     struct text text;         /* as it was written, on one line */
     struct program_code code;
     struct program_reads reads;
+    const struct program_term *terms;
+    uint32_t terms_count;
+    uint32_t line;
+    uint32_t branch;          /* of a merge: the clauses of one branch stand together */
 };
 
 enum operator_kind {
@@ -409,6 +417,7 @@ struct program_operator {
     uint32_t predicate;       /* where: index into predicates, or NONE */
     const struct program_clause *clauses;     /* where: only if vpl_options.has_clauses */
     uint32_t clauses_count;
+    uint32_t line;            /* of its word; 0: it has none in the chain */
     const struct program_item *items;         /* select, emit, print, window with aggregate */
     uint32_t items_count;
     struct text type;         /* emit, timer: type of the built event, unless an item event_type gives one */
@@ -461,7 +470,9 @@ struct program_input {
     uint32_t type;            /* from, type: index into types, else NONE */
     uint32_t stream;          /* stream: index into streams, else NONE */
     struct program_code code; /* merge branches with `where`: the event is taken if this is exactly true; count 0: always */
-    uint32_t predicate;       /* as in struct program_operator */
+    uint32_t predicate;       /* as in struct program_operator, and so are the clauses */
+    const struct program_clause *clauses;
+    uint32_t clauses_count;
     struct program_from from;
 };
 

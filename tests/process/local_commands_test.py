@@ -686,11 +686,24 @@ stream Once = Oven.limit(1)
     done = simulate(tmp_path, events, "--why", program=program)
     assert [line for line in done.stderr.decode().splitlines() if line.startswith("event ")] == [
         "event 1: passed: Hot: celsius > 80 is false (celsius = 72); Mean: goes into `window`",
-        'event 2: passed: Hot: (state != "off" or id == 3) is false (state = "off", id = 4); Mean: c > 90 is false (c = 78.5); '
+        'event 2: filtered: Hot: (state != "off" or id == 3) is false (state = "off", id = 4); Mean: c > 90 is false (c = 78.5); '
         "Once: kept back by `limit`",
-        'event 3: passed: Hot: hall.nr is null is false (hall.nr = "' + "x" * 59 + "...); Mean: goes into `window`; Once: kept back by `limit`",
+        'event 3: held: Hot: hall.nr is null is false (hall.nr = "' + "x" * 59 + "...); Mean: goes into `window`; Once: kept back by `limit`",
         "event 4: unrouted: no stream takes its type from this topic"]
     assert done.stdout == simulate(tmp_path, events, program=program).stdout
+
+
+@pytest.mark.parametrize("program, events, reasons", [
+    ("merge(Oven.where(on and c > 80), Oven.where(c < 5), Press.where(bar > 9))", "Oven { on: true, c: 72 }",
+     "c > 80 is false (c = 72); S: c < 5 is false (c = 72)"),
+    ("Oven.where(c > prev(c) + 5 and c > 0)", "Oven { c: 70 }\nOven { c: 72 }", "c > prev(c) + 5 is false (c = 72, prev(c) = 70)"),
+    ("Oven.where(prev(c, 2) == 1 or prev(c, 2) == 2)", "Oven { c: 70 }", "prev(c, 2) == 1 or prev(c, 2) == 2 is false (prev(c, 2) = null)"),
+    ("Oven.lookup(Limit, id).where(c > Limit.most)", "Limit { id: 1, most: 80 }\nOven { id: 1, c: 72 }", "c > Limit.most is false (c = 72, Limit.most = 80)"),
+    ("Oven.lookup(Limit, id).where(Limit is null)", "Limit { id: 1 }\nOven { id: 1 }", "Limit is null is false"),
+], ids=["merge", "prev", "no-prev", "lookup", "row"])
+def test_a_reason_shows_all_that_its_condition_read(tmp_path, program, events, reasons):
+    done = simulate(tmp_path, events.encode() + b"\n", "--why", program=f"stream S = {program}\n")
+    assert [line for line in done.stderr.decode().splitlines() if line.startswith("event ")][-1].split(": ", 1)[1] == f"filtered: S: {reasons}", done
 
 
 # ---- test ------------------------------------------------------------------------------------------------------------------------------

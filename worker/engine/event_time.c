@@ -159,10 +159,12 @@ void event_time_take(struct pipeline *p, struct source *source, const struct arr
         }
         wait_for(p, arrival, time_ms);
         result->fate = PIPELINE_PASSED;
+        result->is_waiting = true;
     } else {
         count_sources(p, false);
         wait_for(p, arrival, time_ms);
         let_others_run(p, time_ms - p->event_time->lateness_ms);
         result->fate = PIPELINE_PASSED;
+        result->is_waiting = true;
     }
 }

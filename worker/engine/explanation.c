@@ -13,6 +13,7 @@ void explanation_add_output(struct explanation *explanation, const struct pipeli
 void explanation_add_reason(struct explanation *explanation, const struct pipeline_reason *reason)
 {
     struct json_writer w = json_writer_of(&explanation->reasons);
+    explanation->is_held |= reason->is_held;
     if (explanation->reasons.length > TEXT_BYTES_MAX) return;
     if (explanation->reasons.length > 0) text_append_char(&explanation->reasons, ',');
     json_begin_object(&w);
@@ -27,10 +28,10 @@ void explanation_add_reason(struct explanation *explanation, const struct pipeli
     json_end_object(&w);
 }
 
-/* Counters know no difference between what came out and what waits in a window for it. Who looks does. */
-static const char *fate_of(const struct explanation *explanation, const struct pipeline_result *result)
+const char *explanation_fate(const struct pipeline_result *result, bool has_outputs, bool is_held)
 {
-    return result->fate == PIPELINE_PASSED && explanation->outputs.length == 0 ? "held" : pipeline_fate_names[result->fate];
+    if (result->fate != PIPELINE_PASSED || has_outputs) return pipeline_fate_names[result->fate];
+    return is_held || result->is_waiting ? "held" : pipeline_fate_names[PIPELINE_FILTERED];
 }
 
 const char *explanation_why(const struct pipeline_result *result)
@@ -42,13 +43,15 @@ const char *explanation_why(const struct pipeline_result *result)
 
 static const char *why_of(const struct explanation *explanation, const struct pipeline_result *result)
 {
+    bool has_more = explanation->reasons.length + explanation->outputs.length > 0;
+    if (result->is_waiting) return has_more ? "it waits for late events, and others went on" : "it waits for late events";
     bool is_silent = result->fate == PIPELINE_FAILED && result->reason == NULL && explanation->reasons.length == 0;
     return is_silent ? "its output has no topic that can be used, or is too large, or took too much work" : explanation_why(result);
 }
 
 void explanation_write(struct explanation *explanation, const struct pipeline_result *result, struct json_writer *w)
 {
-    json_field_cstr(w, "fate", fate_of(explanation, result));
+    json_field_cstr(w, "fate", explanation_fate(result, explanation->outputs.length > 0, explanation->is_held || explanation->reasons.length == 0));
     json_field_cstr(w, "why", why_of(explanation, result));
     json_field_array(w, "reasons");
     text_append(w->out, text_builder_view(&explanation->reasons));
@@ -58,6 +61,7 @@ void explanation_write(struct explanation *explanation, const struct pipeline_re
     json_end_array(w);
     text_builder_clear(&explanation->reasons);
     text_builder_clear(&explanation->outputs);
+    explanation->is_held = false;
 }
 
 void explanation_free(struct explanation *explanation)

@@ -77,6 +77,7 @@ void input_reject(struct pipeline *p, uint32_t reason, struct text payload, stru
     if (p->options.replicas > 1 && !is_partition_ours(p, false)) {
         result->fate = PIPELINE_FILTERED;
         result->is_of_another = true;
+        p->counters.events_of_others++;
         return;
     }
     result->rejected = bytes_of(payload.data, payload.length);
@@ -121,7 +122,7 @@ static inline bool deliver_to(struct pipeline *p, const struct event *event, con
     stream_begin(p, feed->stream);
     p->input = feed->at;
     if (feed->input != NULL && !stream_input_takes(p, feed->stream, feed->input, event)) {
-        if (p->options.on_reason != NULL) reason_of_branch(p, feed->stream);
+        if (p->options.on_reason != NULL) reason_of_branch(p, feed->stream, feed->input, event);
         return true;
     }
     p->vm.event = event;
@@ -429,6 +430,7 @@ static inline void read_original(struct pipeline *p, struct text source, struct 
         if (p->event_time != NULL) see_time(p, &(struct arrival){ .source = source, .payload = payload });
         result->fate = PIPELINE_FILTERED;
         result->is_of_another = true;
+        p->counters.events_of_others++;
         return;
     }
     if (p->event_time != NULL) take_timed(p, &(struct arrival){ .source = source, .payload = payload }, result);

@@ -49,7 +49,8 @@ void pipeline_output_fields(const struct pipeline_output *output, struct text_bu
 /* ---- why nothing comes out ---- */
 struct pipeline_reason {                     /* an event ends, or waits, in a stream; borrowed for the call */
     struct text stream;
-    uint32_t line;                           /* of the stream's name */
+    uint32_t line;                           /* of the condition or operator */
+    bool is_held;                            /* it waits there */
     struct text text;                        /* "t > 80 is false (t = 72)", "goes into `window`" */
     struct text rule;                        /* its beginning, which other events can have, too: "t > 80 is false" */
     struct text field;                       /* the first one that the condition read, if that is a number; else empty */
@@ -123,6 +124,7 @@ struct pipeline_result {
     const char *reason;                      /* rejected: one of pipeline_reject_reasons */
     bool is_late;                            /* filtered: the clock is past the time that it has, */
     bool is_of_another;                      /* or another replica takes it */
+    bool is_waiting;                         /* passed: it runs when the clock has reached the time that it names */
     struct bytes rejected;                   /* what is no event: the payload, or one element of it */
     struct text dead_letter_topic;           /* rejected: where the `.from` wants the payload unchanged with qos 1; empty: nowhere */
     uint32_t dead_letter_connector;          /* of that topic */
@@ -197,6 +199,7 @@ struct pipeline_counters {
     };
     uint64_t events_late;                    /* filtered because the clock was past their time, */
     uint64_t last_late_by_ms;                /* so far by the last one */
+    uint64_t events_of_others;               /* filtered because another replica takes them */
     uint64_t events_early;                   /* more than LIMIT_WAITING_EVENTS_MAX waited for their time: the oldest ran before it */
     uint64_t rejected_by_reason[PIPELINE_REJECT_REASONS];   /* in the order of pipeline_reject_reasons */
     uint64_t outputs_published;

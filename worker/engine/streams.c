@@ -297,7 +297,7 @@ static void pass_on(struct pipeline *p, const struct program_stream *stream, con
         p->input = feed->input;
         if (!work_charge(work, WORK_STEPS_PER_DELIVERY)) continue;
         if (stream_input_takes(p, feed->stream, input, event)) stream_run(p, feed->stream, input->enters, event);
-        else if (p->options.on_reason != NULL) reason_of_branch(p, feed->stream);
+        else if (p->options.on_reason != NULL) reason_of_branch(p, feed->stream, input, event);
     }
     work->floor = floor;
 }
