@@ -21,10 +21,11 @@ struct trace_options {
     struct client_options client;
     char *fate;
     double seconds;
-    uint64_t count;
+    uint64_t count, line;
 };
 static const struct option option_rows[] = {
     OPTION_ROW(struct trace_options, fate, "fate", TEXT, NULL, "only these: passed, held, filtered, rejected, unrouted, failed; several with commas")
+    OPTION_ROW(struct trace_options, line, "operator", U64, "0", "only inputs that end or wait at the operator in this line of the program")
     OPTION_ROW(struct trace_options, seconds, "for", F64, "0", "ends after so many seconds; 0: when it is interrupted")
     OPTION_ROW(struct trace_options, count, "count", U64, "0", "ends after so many inputs were shown")
 };
@@ -52,7 +53,8 @@ struct trace {
     struct traced *pipelines;
     size_t pipelines_count;
     uint64_t totals[COUNTERS];
-    uint64_t shown, began_ms, moves;
+    uint64_t shown, began_ms;
+    bool has_gap;                            /* a worker could not say what came last */
     bool is_other;                           /* the list of pipelines is to be read again */
     struct map rules;                        /* text -> struct rule */
 };
@@ -238,7 +240,7 @@ static void print_sum(const struct trace *trace)
     for (size_t i = 0; i < trace->pipelines_count; i++) is_running |= trace->pipelines[i].worker != NULL && trace->pipelines[i].lost_ms == 0;
     if (n[EVENTS_IN] == 0 && is_running) puts("nothing came: does anybody publish on the topics that stand in `.from`?");
     print_rules(trace);
-    if (trace->moves > 0) puts("it moved, or was started anew: what came just before may be missing here");
+    if (trace->has_gap) puts("its former worker did not answer: what came there last may be missing here");
 }
 
 /* ---- asking ---- */
@@ -272,7 +274,10 @@ static bool is_listed(const char *fate, const char *list)
 
 static bool is_shown(const struct trace *trace, const struct json *input)
 {
-    return trace->options->fate == NULL || is_listed(json_text_or(input, "fate", ""), trace->options->fate);
+    bool is_there = trace->options->line == 0;
+    for (const struct json *reason = json_first(json_get(input, "reasons")); reason != NULL; reason = json_next(reason))
+        is_there |= json_u64_or(reason, "line", 0) == trace->options->line;
+    return is_there && (trace->options->fate == NULL || is_listed(json_text_or(input, "fate", ""), trace->options->fate));
 }
 
 /* How many of the list are none. */
@@ -291,6 +296,46 @@ static bool is_over(const struct trace *trace)
     return is_interrupted || is_late || (options->count > 0 && trace->shown >= options->count);
 }
 
+static void take_inputs(struct trace *trace, const struct traced *traced, const struct json *answer)
+{
+    const struct json *inputs = json_get(answer, "inputs");
+    for (const struct json *input = json_first(inputs); input != NULL && !is_over(trace); input = json_next(input)) {
+        count_reasons(trace, traced, input);
+        if (!is_shown(trace, input)) continue;
+        trace->shown++;
+        print_input(trace, traced, input);
+    }
+}
+
+/* Asks for what follows the last answer. `ended_on` NULL: the worker that runs it now. *errors (the caller's) gets what would have been printed. */
+static int call(struct trace *trace, const struct traced *traced, const char *ended_on, struct client_answer *answer, char **errors)
+{
+    OWNED(text_builder) path = { 0 };
+    size_t errors_length = 0;
+    client_append_pipeline(&path, trace->group, traced->name);
+    text_append_format(&path, "/trace?epoch=%llu&after=%llu", (unsigned long long)traced->epoch, (unsigned long long)traced->count);
+    if (ended_on != NULL) text_append_format(&path, "&ended_on=%s", ended_on);
+    trace->client->errors = open_memstream(errors, &errors_length);
+    int exit_code = client_call(trace->client, HTTP_GET, text_builder_cstr(&path), NULL, answer);
+    if (exit_code == EXIT_DONE && (exit_code = client_outcome(answer)) != EXIT_DONE) client_print_error(trace->client, answer, NULL);
+    fclose(trace->client->errors);
+    trace->client->errors = stderr;
+    return exit_code;
+}
+
+/* It has moved: what came between the last answer and that. */
+static void take_rest(struct trace *trace, struct traced *traced)
+{
+    OWNED(client_answer) answer = { 0 };
+    char *errors = NULL;
+    bool is_there = call(trace, traced, traced->worker, &answer, &errors) == EXIT_DONE && json_u64_or(answer.json, "epoch", 0) == traced->epoch;
+    free(errors);
+    trace->has_gap |= !is_there;
+    if (!is_there) return;
+    take_counts(trace, traced, answer.json, true);
+    take_inputs(trace, traced, answer.json);
+}
+
 static void take_answer(struct trace *trace, struct traced *traced, const struct json *answer)
 {
     OWNED(text_builder) news = { 0 };
@@ -300,37 +345,23 @@ static void take_answer(struct trace *trace, struct traced *traced, const struct
     else if (traced->lost_ms > 0) text_append_format(&news, "runs on %s after %llu ms", worker, (unsigned long long)(clock_monotonic_ms() - traced->lost_ms));
     else if (strcmp(traced->worker, worker) != 0) text_append_format(&news, "runs on %s now", worker);
     else if (traced->epoch != epoch) text_append_cstr(&news, "was started anew");
-    trace->moves += traced->worker != NULL && traced->epoch != epoch;
+    if (traced->worker != NULL && traced->epoch != epoch) take_rest(trace, traced);
     take_counts(trace, traced, answer, traced->epoch == epoch);
     mem_replace(&traced->worker, worker);
     traced->epoch = epoch;
     traced->count = json_u64_or(answer, "count", 0);
     traced->lost_ms = 0;
     if (news.length > 0) say(trace, traced, text_builder_cstr(&news));
-    const struct json *inputs = json_get(answer, "inputs");
-    for (const struct json *input = json_first(inputs); input != NULL && !is_over(trace); input = json_next(input)) {
-        count_reasons(trace, traced, input);
-        if (!is_shown(trace, input)) continue;
-        trace->shown++;
-        print_input(trace, traced, input);
-    }
+    take_inputs(trace, traced, answer);
     command_flush();
 }
 
 /* EXIT_DONE also while nobody can answer: that may pass. */
 static int ask(struct trace *trace, struct traced *traced)
 {
-    OWNED(text_builder) path = { 0 };
     OWNED(client_answer) answer = { 0 };
     char *reason = NULL;
-    size_t reason_length = 0;
-    client_append_pipeline(&path, trace->group, traced->name);
-    text_append_format(&path, "/trace?epoch=%llu&after=%llu", (unsigned long long)traced->epoch, (unsigned long long)traced->count);
-    trace->client->errors = open_memstream(&reason, &reason_length);
-    int exit_code = client_call(trace->client, HTTP_GET, text_builder_cstr(&path), NULL, &answer);
-    if (exit_code == EXIT_DONE && (exit_code = client_outcome(&answer)) != EXIT_DONE) client_print_error(trace->client, &answer, NULL);
-    fclose(trace->client->errors);
-    trace->client->errors = stderr;
+    int exit_code = call(trace, traced, NULL, &answer, &reason);
     trace->is_other = answer.status == 404;                  /* the group has other pipelines now, or replicas, or is gone */
     bool is_final = exit_code != EXIT_DONE && answer.status >= 400 && answer.status < 500 && !trace->is_other;
     if (exit_code == EXIT_DONE) take_answer(trace, traced, answer.json);

@@ -55,9 +55,9 @@ function flow(operators) {
 }
 const passage = f => f ? html`<span class="count" title="${f.steps.join('\n')}">${count(f.in)} in, ${count(f.out)} out</span>` : '';
 
-// `ended`: line -> how many of the last inputs end in its stream
+// `ended`: line -> how many of the last inputs end there
 const line = (text, number, { ended, flowing }) => html`<div><span>${number}</span><code>${colour(text)}</code>${
-  passage(flowing.get(/^stream\s+(\w+)/.exec(text)?.[1]))}${ended.has(number) ? mark(ended.get(number)) : ''}</div>`;
+  passage(flowing.get(/^stream\s+(\w+)/.exec(text)?.[1]))}${ended.has(number) ? mark(ended.get(number), number) : ''}</div>`;
 const program = (source, counts, problem) => html`<header><h2>Program</h2></header>${source === null ? html`<p class="empty pad">${problem || 'Reading …'}</p>` : html`<div class="code">
   ${source.replace(/\n$/, '').split('\n').map((text, i) => line(text, i + 1, counts))}</div>`}`;
 
@@ -106,11 +106,12 @@ export function mount(root, [group, name]) {
     e.target.value = '';
     update();
   };
-  const untrace = trace($('#live'), [group, name], rules => {
+  const [untrace, showLine] = trace($('#live'), [group, name], rules => {
     counts.ended = new Map();
     for (const { line, n } of rules) counts.ended.set(line, (counts.ended.get(line) || 0) + n);
     render($('#program'), program(source, counts, problem));
   });
+  $('#program').onclick = e => { if (e.target.dataset.line) showLine(Number(e.target.dataset.line)); };
   const look = async () => {
     try {
       if (source && !document.hidden) counts.flowing = flow((await get(`/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}`)).operators || []);

@@ -15,7 +15,7 @@ const row = t => html`<li data-key="${t.serial}" class="${t.fate}"><time>${clock
 function ends(list) {
   const rules = new Map();
   for (const { stream, line, rule, field, value } of list.flatMap(t => t.reasons)) {
-    const key = `${stream}: ${rule}`, known = rules.get(key) || { n: 0, line, low: Infinity, high: -Infinity };
+    const key = `${line} ${stream}: ${rule}`, known = rules.get(key) || { text: `${stream}: ${rule}`, n: 0, line, low: Infinity, high: -Infinity };
     known.n++;
     if (field) Object.assign(known, { field, low: Math.min(known.low, value), high: Math.max(known.high, value) });
     rules.set(key, known);
@@ -23,10 +23,10 @@ function ends(list) {
   return [...rules].sort((a, b) => b[1].n - a[1].n);
 }
 
-// `told(ends)`: where inputs end, for the lines of the program. Returns what stops it.
+// `told(ends)`: where inputs end, for the lines of the program. Returns [what stops it, what shows those of one line alone].
 export function mount(root, [group, name], told) {
   const path = `/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}/trace`;
-  let list = [], serial = 0, only = '', isHeld = false, missed = 0, problem = '', place = { epoch: 0, count: 0 }, timer = 0;
+  let list = [], serial = 0, only = '', onlyLine = 0, isHeld = false, missed = 0, problem = '', place = { epoch: 0, count: 0 }, timer = 0;
   render(root, html`<header><h2>Inputs, live</h2><span class="end" id="held"></span></header><div class="chips" id="fates"></div>
     <ul class="reasons" id="reasons"></ul><ol class="trace" id="trace" tabindex="0" aria-label="Live inputs, newest first"></ol>`);
 
@@ -34,21 +34,25 @@ export function mount(root, [group, name], told) {
     const fates = Object.keys(ICONS).map(fate => [fate, list.filter(t => t.fate === fate).length]).filter(([fate, n]) => n || fate === only), rules = ends(list);
     render($('#held', root), html`${isHeld ? `${missed} new` : ''}<button type="button" class="chip" id="hold" aria-pressed="${isHeld}">${isHeld ? 'Go on' : 'Hold'}</button>`);
     render($('#fates', root), html`${[['', list.length], ...fates].map(([fate, n]) => html`<button type="button" class="chip" data-fate="${fate}" aria-pressed="${fate === only}">
-      ${fate ? icon(ICONS[fate]) : ''}${fate || 'all'} <b>${count(n)}</b></button>`)}`);
-    render($('#reasons', root), html`${rules.slice(0, 3).map(([rule, r]) => html`<li data-key="${rule}"><b>${count(r.n)}</b><span>${rule}${r.field
+      ${fate ? icon(ICONS[fate]) : ''}${fate || 'all'} <b>${count(n)}</b></button>`)}${onlyLine
+      ? html`<button type="button" class="chip" id="line" aria-pressed="true" title="Show all lines again">line ${onlyLine}</button>` : ''}`);
+    render($('#reasons', root), html`${rules.slice(0, 3).map(([rule, r]) => html`<li data-key="${rule}"><b>${count(r.n)}</b><span>${r.text}${r.field
       ? html`<small>; ${r.field} was ${r.low === r.high ? r.low : `${r.low} to ${r.high}`}</small>` : ''}</span></li>`)}`);
     told(rules.map(([, r]) => r));
     if (isHeld) return;
-    const shown = list.filter(t => !only || t.fate === only).slice(0, SHOWN);
+    const shown = list.filter(t => (!only || t.fate === only) && (!onlyLine || t.reasons.some(r => r.line === onlyLine))).slice(0, SHOWN);
     render($('#trace', root), shown.length ? html`${shown.map(row)}`
       : html`<li><span class="empty">${problem || (list.length ? 'None of the last inputs is.' : 'Waiting for the first input …')}</span></li>`);
   };
   const ask = async () => {
     try {
-      const answer = document.hidden ? null : await get(`${path}?epoch=${place.epoch}&after=${place.count}`);      // who does not look costs nothing
+      const next = `${path}?epoch=${place.epoch}&after=${place.count}`;
+      const answer = document.hidden ? null : await get(next);      // who does not look costs nothing
       if (answer) {
-        for (const input of answer.inputs) list.unshift({ ...input, serial: ++serial });
-        missed += isHeld ? answer.inputs.length : 0;
+        const rest = place.epoch && place.epoch !== answer.epoch && await get(`${next}&ended_on=${place.worker_id}`).catch(() => null);      // it has moved
+        const inputs = [...(rest?.epoch === place.epoch ? rest.inputs : []), ...answer.inputs];
+        for (const input of inputs) list.unshift({ ...input, serial: ++serial });
+        missed += isHeld ? inputs.length : 0;
         list.length = Math.min(list.length, KEPT);
         [problem, place] = ['', answer];
       }
@@ -61,11 +65,13 @@ export function mount(root, [group, name], told) {
     const button = e.target.closest('button');
     if (!button) return;
     if (button.id === 'hold') [isHeld, missed] = [!isHeld, 0];
+    else if (button.id === 'line') onlyLine = 0;
     else only = button.dataset.fate;
     update();
   };
   ask();
-  return () => clearTimeout(timer);
+  return [() => clearTimeout(timer), line => { onlyLine = line === onlyLine ? 0 : line; update(); }];
 }
 
-export const mark = n => html`<span class="count" title="${plural(n, 'input')} of the last ones went no further in this stream">${count(n)} end here</span>`;
+export const mark = (n, line) => html`<button type="button" class="count" data-line="${line}"
+  title="${plural(n, 'input')} of the last ones went no further. Show them">${count(n)} end here</button>`;

@@ -84,13 +84,26 @@ void api_pipeline_checkpoint(struct request *req)
     ask_worker(req, "checkpoint", TEXT("{}"));
 }
 
+/* What it explained between the last question and the move. */
+static void ask_former_worker(struct request *req, struct text worker_id, struct text_builder *verb)
+{
+    const struct instance *instance = instance_of_path(req);
+    if (instance == NULL) return;
+    const struct worker *worker = map_get(&backend_control(req->backend)->workers, worker_id);
+    text_append_cstr(verb, "&ended=true");
+    if (worker == NULL || worker->address == NULL || worker_is_lost(worker)) request_fail(req, 502, "routing_failed", "That worker is not there any more");
+    else inject_call(req, worker, instance->pipeline_id, text_builder_cstr(verb), TEXT(""), on_worker_answer, req);
+}
+
 void api_pipeline_trace(struct request *req)
 {
     uint64_t epoch = 0, after = 0;
+    struct text former;
     OWNED(text_builder) verb = { 0 };
     if (!api_query_u64(req, "epoch", UINT64_MAX, &epoch) || !api_query_u64(req, "after", UINT64_MAX, &after)) return;
     text_append_format(&verb, "trace?epoch=%" PRIu64 "&after=%" PRIu64, epoch, after);
-    ask_worker(req, text_builder_cstr(&verb), TEXT(""));
+    if (http_request_query(req->received, "ended_on", &former)) ask_former_worker(req, former, &verb);
+    else ask_worker(req, text_builder_cstr(&verb), TEXT(""));
 }
 
 /* ---- migrations ---- */

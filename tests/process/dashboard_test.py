@@ -208,8 +208,8 @@ def test_inputs_are_shown_with_what_stops_them(single, page):
     page.wait_text("1 end here", "#program")
     page.wait_text("2 in, 1 out", "#program")
     assert page.run("document.querySelectorAll('#trace img').length") == 0 and page.run("document.querySelectorAll('#trace li').length") == 3
-    page.run("document.querySelector('[data-fate=filtered]').click()")
-    wait_until(lambda: page.run("document.querySelectorAll('#trace li').length") == 1, 10, "only what was filtered")
+    for clicked, shown in (("[data-line]", 1), ("#line", 3), ("[data-fate=filtered]", 1)):
+        assert page.run(f"document.querySelector('{clicked}').click(); document.querySelectorAll('#trace li').length") == shown, clicked
     assert page.problems == []
 
 

@@ -1,13 +1,14 @@
 """perun trace: what it says of live inputs is what `perun simulate --why` says of the same ones, wherever the pipeline runs meanwhile."""
 import json
 import re
+import signal
 import subprocess
 import time
 
 import pytest
 
 from tests.harness.cluster import Cluster, binary
-from tests.harness.load import Source
+from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
 from tests.process.cli_test import perun
 from tests.process.state_test import deploy, place
@@ -39,6 +40,13 @@ class Tracing:
 
     def lines(self, count):
         return [self.child.stdout.readline().rstrip("\n") for _ in range(count)]
+
+    def line_with(self, *parts):
+        line = ""
+        while not any(part in line for part in parts):
+            line = self.child.stdout.readline()
+            assert line, "it has ended"
+        return line
 
     def end(self):
         """What it still says after Ctrl-C."""
@@ -75,9 +83,7 @@ def test_live_inputs_end_as_simulated_ones_do(tmp_path, program):
         source.close()
         assert [(s["pipeline"], s["worker_id"], s["input"]["topic"], s["input"]["payload"]) for s in said] == [("p", "w1", "in/1", i) for i in INPUTS]
         wanted = simulated(tmp_path, program, INPUTS)
-        for s in said:                                       # who simulates sees what comes out beside it
-            assert s["input"]["fate"] != "held" or s["input"]["outputs"] == []
-        seen = [(s["input"]["fate"].replace("held", "passed"), s["input"]["why"] or "", "; ".join(f"{r['stream']}: {r['text']}" for r in s["input"]["reasons"])) for s in said]
+        seen = [(s["input"]["fate"], s["input"]["why"] or "", "; ".join(f"{r['stream']}: {r['text']}" for r in s["input"]["reasons"])) for s in said]
         assert [(fate, "", why) if fate == "unrouted" else (fate, why, reasons) for fate, why, reasons in seen] == wanted
         assert said[0]["input"]["outputs"] == (["out/hot"] if program == FILTER else ["out/hot", "out/jumps"])
         assert "celsius > 80 is false (celsius = 72)" in said[1]["input"]["reasons"][0]["text"]
@@ -97,18 +103,68 @@ def test_it_goes_on_where_the_pipeline_does_and_sums_up():
             assert re.match(r"\d\d:\d\d:\d\d\.\d{3}  filtered: Hot: celsius > 80 is false \(celsius = 70\) +in/1  \{\"celsius\":70\}$", first)
             assert re.match(r"\S+  passed: out/hot +in/1  ", second) and "\u009b" not in second
             owner.kill()
-            moved = ""
-            while "runs on" not in moved:                    # before, perhaps, that it does not run
-                moved = trace.lines(1)[0]
+            trace.line_with("runs on")                       # before, perhaps, that it does not run
             publish(source, ['{"celsius":60}', '{"event_type":"Other"}', '{}'])
             assert "celsius = 60" in trace.lines(1)[0] and "  unrouted: no stream takes its type from this topic " in trace.lines(1)[0]
             assert "celsius missing" in trace.lines(1)[0]
             ended = trace.end()
         source.close()
         assert ended[0].endswith("5 shown: 1 passed or held, 4 filtered, 0 rejected, 0 failed") and ended[0].startswith("5 inputs in ")
-        assert ended[1:] == ["      3  line 1  Hot: celsius > 80 is false; celsius was 60 to 70, or no number",
+        assert ended[1:] == ["      3  line 2  Hot: celsius > 80 is false; celsius was 60 to 70, or no number",
                              "      1  unrouted: no stream takes its type from this topic",
-                             "it moved, or was started anew: what came just before may be missing here"]
+                             "its former worker did not answer: what came there last may be missing here"]
+
+
+def test_what_comes_just_before_a_move_or_around_an_update_is_shown_and_counted():
+    """The command stands still meanwhile, so it cannot have asked in between."""
+    with Cluster(coordinators=1, workers=2) as cluster:
+        deploy(cluster, FILTER)
+        source, sink = Source(cluster.broker.port, []), Sink(cluster.broker.port, ["out/#"])
+
+        def send(number):
+            publish(source, [json.dumps({"celsius": 90 + number, "ok": True, "seq": number})])
+            sink.wait_distinct(number + 1)
+
+        def move():
+            assert perun(cluster, "migrate", "g", "p", "--to", "w2" if place(cluster)[0] == "w1" else "w1").returncode == 0
+
+        def update():
+            spec = {"name": "g", "pipelines": [{"name": "p", "source": FILTER.replace("80", "81")}]}
+            assert cluster.api().put("pipeline-groups/g?wait=9", spec).json["status"] == "running"
+            send(2)
+        with Tracing(cluster, "g") as trace, Tracing(cluster, "g"):          # the second one keeps the workers tracing, however long it takes
+            trace.lines(1)
+            for number, change in enumerate((move, update)):
+                trace.child.send_signal(signal.SIGSTOP)
+                send(number)
+                change()
+                trace.child.send_signal(signal.SIGCONT)
+                assert f'"celsius": 9{number}' in trace.line_with("celsius")
+                trace.line_with("runs on", "was started anew")
+            assert '"celsius": 92' in trace.line_with("celsius")
+            ended = trace.end()
+        source.close()
+        sink.close()
+        assert len(ended) == 1 and re.fullmatch(r"3 inputs in \d+ s, 3 shown: 3 passed or held, 0 filtered, 0 rejected, 0 failed", ended[0]), ended
+
+
+def test_an_input_counts_once_among_replicas_and_a_result_that_is_stopped_is_not_held():
+    program = ('stream A = Reading.from(mq, topic: "in/+").partition_by(dev)\n  .window(2).aggregate(n: count())\n'
+               '  .having(n > 5).to(mq, topic: "out/a")\n')
+    with Cluster(coordinators=1, workers=1) as cluster:
+        deploy(cluster, program, replicas=3, partition_key="dev")
+        source = Source(cluster.broker.port, [])
+        with Tracing(cluster, "g", "--operator", "3") as trace:
+            trace.lines(3)
+            publish(source, ['{"dev":1}', '{"dev":1}'])
+            assert "  filtered: A: n > 5 is false (n = 2) " in trace.lines(1)[0]
+
+            def counts():
+                return sorted(cluster.api().get(f"pipelines/g/p%23{n}/trace").json["events_in"] for n in range(3))
+            taken = re.compile(r'^perun_pipeline_events_in_total\{.*\} 2$', re.M)
+            wait_until(lambda: len(taken.findall(cluster.workers[0].api.get("/metrics").body.decode())) == 3 and counts() == [0, 0, 2], 30,
+                       "each replica to get both, and one to count them")
+        source.close()
 
 
 def test_it_takes_little_of_a_busy_pipeline_and_ends_by_itself():
@@ -175,9 +231,7 @@ def test_it_ends_when_the_group_is_gone_and_follows_other_replicas(tmp_path):
             assert whys == ["event 1: filtered: another replica takes it\n", "event 1: passed\n"], whys
             answer = cluster.api().put("pipeline-groups/g?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": program}]})
             assert answer.json["status"] == "running"
-            line = ""
-            while "g/p runs on" not in line:
-                line = trace.lines(1)[0]
+            trace.line_with("g/p runs on")
             assert cluster.api().request("DELETE", "pipeline-groups/g").status in (200, 202, 204)
             out, errors = trace.child.communicate(timeout=30)
             assert trace.child.returncode == 1 and "'g'" in errors and "inputs in" in out

@@ -221,12 +221,18 @@ void worker_api_pipeline_trace(struct call *call)
         call_fail(call, 400, "invalid_parameter", "epoch and after must be numbers, as the last answer had them (`epoch`, `count`)");
         return;
     }
-    if (!call_pipeline(call, &pipeline)) return;
+    bool is_rest = http_request_query(call->http, "ended", &given) && text_is(given, "true");
+    if (!is_rest && http_request_query(call->http, "ended", &given) && !text_is(given, "false")) {
+        call_fail(call, 400, "invalid_parameter", "ended must be true or false");
+        return;
+    }
+    if (!is_rest && !call_pipeline(call, &pipeline)) return;
     struct json_writer *w = call_json(call);
     json_begin_object(w);
     json_field_cstr(w, "worker_id", call->api->worker_id);
-    int rc = host_trace(call->api->backend.host, call->id, after, w);
+    int rc = is_rest ? host_trace_rest(call->api->backend.host, call->id, after, w) : host_trace(call->api->backend.host, call->id, after, w);
     json_end_object(w);
     if (rc == 0) call_respond_json(call, 200);
+    else if (is_rest) call_fail(call, 404, "pipeline_not_found", "no trace of this epoch has ended on this worker");
     else call_fail(call, 503, "not_ready", "the pipeline does not run now");
 }

@@ -158,7 +158,6 @@ static void entry_remember(struct entry *entry)
     entry->host->stopped_count++;
     mem_free_at(&entry->source);
     entry->source_bytes = 0;
-    entry_trace_free(entry);
     instance_free(entry->before);
     entry->before = NULL;
     host_forget_oldest(entry->host);
@@ -181,6 +180,7 @@ static void entry_open_next(struct entry *entry)
     host->instances++;
     entry_metrics_make(entry, instance);
     entry_taps_attach(entry, instance);
+    entry_trace_go_on(entry);
     instance_post(instance, instance_open);
     entry_tell_standby(entry);
     if (entry->is_draining) instance_post(instance, instance_drain);
@@ -260,6 +260,7 @@ void entry_on_instance_closed(struct entry *entry)
     struct host_counts counts;
     instance_counts(entry->instance, &counts);
     host_counts_add(&host->ended, &counts);
+    entry_trace_end(entry, &counts);
     entry_metrics_drop(entry);
     entry->before = entry->instance;
     entry->instance = NULL;

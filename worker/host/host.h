@@ -130,6 +130,7 @@ struct host_counts {
     uint64_t errors_publish;
     uint64_t errors_state;
     uint64_t events_late;                /* of those filtered: the program's clock was past their time */
+    uint64_t events_of_others;           /* of those filtered: another replica takes them */
     uint64_t input_gaps;                 /* numbers missing in streams with a `sequence` (worker/engine/gap_watch.h) */
     uint64_t input_restarts;
     uint64_t input_unnumbered;
@@ -238,3 +239,5 @@ struct host_trace_place {                /* what the last answer said; zeros: th
     uint64_t epoch, count;
 };
 MUST_CHECK int host_trace(struct host *host, const char *pipeline_id, struct host_trace_place after, struct json_writer *w);
+/* The same of an epoch that was traced until it ended here. ERR_NOT_FOUND: there was none, or another one has ended since. */
+MUST_CHECK int host_trace_rest(const struct host *host, const char *pipeline_id, struct host_trace_place after, struct json_writer *w);

@@ -110,6 +110,7 @@ struct entry {                           /* one pipeline_id; stays for a while a
     uint64_t sessions_told;              /* that these two lost, and were reported under their epoch when the next one began */
     struct list taps;
     struct trace *trace;                 /* host_trace.c; NULL: nobody has asked */
+    struct trace *ended_trace;           /* of the last instance that closed while somebody did */
     struct entry_metrics metrics;
 };
 struct host_tap {
@@ -184,4 +185,6 @@ int host_find_running(const struct host *host, const char *pipeline_id, struct i
 
 /* host_trace.c */
 void entry_on_traced(struct entry *entry, struct instance_report *report);
+void entry_trace_end(struct entry *entry, const struct host_counts *counts);         /* its instance has closed */
+void entry_trace_go_on(struct entry *entry);             /* with the next one, from its first input */
 void entry_trace_free(struct entry *entry);

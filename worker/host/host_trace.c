@@ -13,13 +13,20 @@ struct trace {
     char *inputs[KEPT];                  /* JSON, a ring; NULL: there was none yet */
     uint64_t count;                      /* ever */
     uint64_t epoch;                      /* the counts begin anew with each */
+    uint64_t until_ms;                   /* somebody looks */
+    struct host_counts counts;           /* when it was last asked, or has ended */
 };
 
+static void trace_free(struct trace **trace)
+{
+    for (uint32_t i = 0; *trace != NULL && i < KEPT; i++) free((*trace)->inputs[i]);
+    free(*trace);
+    *trace = NULL;
+}
 void entry_trace_free(struct entry *entry)
 {
-    for (uint32_t i = 0; entry->trace != NULL && i < KEPT; i++) free(entry->trace->inputs[i]);
-    free(entry->trace);
-    entry->trace = NULL;
+    trace_free(&entry->trace);
+    trace_free(&entry->ended_trace);
 }
 void entry_on_traced(struct entry *entry, struct instance_report *report)
 {
@@ -31,38 +38,66 @@ void entry_on_traced(struct entry *entry, struct instance_report *report)
 }
 
 /* It runs until nobody has asked for a while. */
-static int keep_tracing(struct instance *instance)
+static int keep_tracing(struct entry *entry, uint64_t until_ms)
 {
-    uint64_t now_ms = clock_monotonic_ms();
-    uint64_t until_ms = atomic_load_explicit(&instance->traced_until_ms, memory_order_relaxed);
-    atomic_store_explicit(&instance->traced_until_ms, now_ms + ASKED_MS, memory_order_relaxed);
-    return until_ms > now_ms ? 0 : tracer_start(instance);
+    struct instance *instance = entry->instance;
+    if (entry->trace == NULL) entry->trace = mem_zalloc(sizeof *entry->trace);
+    bool is_running = entry->trace->until_ms > clock_monotonic_ms();
+    entry->trace->epoch = instance->epoch;
+    entry->trace->until_ms = until_ms;
+    atomic_store_explicit(&instance->traced_until_ms, until_ms, memory_order_relaxed);
+    return is_running ? 0 : tracer_start(instance);
+}
+static bool is_looked_at(const struct trace *trace) { return trace != NULL && trace->until_ms > clock_monotonic_ms(); }
+
+void entry_trace_end(struct entry *entry, const struct host_counts *counts)
+{
+    if (is_looked_at(entry->trace)) {
+        trace_free(&entry->ended_trace);
+        entry->trace->counts = *counts;
+        entry->ended_trace = entry->trace;
+        entry->trace = NULL;
+    }
+    trace_free(&entry->trace);
+}
+void entry_trace_go_on(struct entry *entry)
+{
+    if (is_looked_at(entry->ended_trace) && keep_tracing(entry, entry->ended_trace->until_ms) != 0) trace_free(&entry->trace);
+}
+
+/* Replicas with a key all get every input. It counts at the one that takes it. */
+static void put_trace(const struct trace *trace, struct host_trace_place after, struct json_writer *w)
+{
+    const struct host_counts *counts = &trace->counts;
+    uint64_t first = trace->count > KEPT ? trace->count - KEPT : 0;
+    if (after.epoch == trace->epoch && after.count > first) first = after.count;
+    if (after.epoch == 0) first = trace->count;              /* what somebody else saw before */
+    json_field_u64(w, "epoch", trace->epoch);
+    json_field_u64(w, "count", trace->count);
+    json_field_u64(w, "events_in", counts->events_in - counts->events_in_flight - counts->events_of_others);
+    json_field_u64(w, "events_passed", counts->events_matched);
+    json_field_u64(w, "events_filtered", counts->events_filtered - counts->events_of_others);
+    json_field_u64(w, "events_rejected", counts->events_dead_lettered);
+    json_field_u64(w, "events_failed", counts->events_failed);
+    json_field_array(w, "inputs");
+    for (uint64_t at = first; at < trace->count; at++) json_put_raw(w, text_of(trace->inputs[at % KEPT]));
+    json_end_array(w);
 }
 int host_trace(struct host *host, const char *pipeline_id, struct host_trace_place after, struct json_writer *w)
 {
     struct instance *instance;
-    struct host_counts counts;
-    int rc = host_find_running(host, pipeline_id, &instance);
-    if (rc == 0) rc = keep_tracing(instance);
-    if (rc != 0) return rc;
     struct entry *entry = host_entry(host, pipeline_id);
-    if (entry->trace != NULL && entry->trace->epoch != instance->epoch) entry_trace_free(entry);
-    if (entry->trace == NULL) entry->trace = mem_zalloc(sizeof *entry->trace);
-    struct trace *trace = entry->trace;
-    trace->epoch = instance->epoch;
-    uint64_t first = trace->count > KEPT ? trace->count - KEPT : 0;
-    if (after.epoch == trace->epoch && after.count > first) first = after.count;
-    if (after.epoch == 0) first = trace->count;              /* what somebody else saw before */
-    instance_counts(instance, &counts);
-    json_field_u64(w, "epoch", trace->epoch);
-    json_field_u64(w, "count", trace->count);
-    json_field_u64(w, "events_in", counts.events_in);
-    json_field_u64(w, "events_passed", counts.events_matched);
-    json_field_u64(w, "events_filtered", counts.events_filtered);
-    json_field_u64(w, "events_rejected", counts.events_dead_lettered);
-    json_field_u64(w, "events_failed", counts.events_failed);
-    json_field_array(w, "inputs");
-    for (uint64_t at = first; at < trace->count; at++) json_put_raw(w, text_of(trace->inputs[at % KEPT]));
-    json_end_array(w);
+    int rc = host_find_running(host, pipeline_id, &instance);
+    if (rc == 0) rc = keep_tracing(entry, clock_monotonic_ms() + ASKED_MS);
+    if (rc != 0) return rc;
+    instance_counts(instance, &entry->trace->counts);
+    put_trace(entry->trace, after, w);
+    return 0;
+}
+int host_trace_rest(const struct host *host, const char *pipeline_id, struct host_trace_place after, struct json_writer *w)
+{
+    const struct entry *entry = host_entry(host, pipeline_id);
+    if (entry == NULL || entry->ended_trace == NULL || entry->ended_trace->epoch != after.epoch) return ERR_NOT_FOUND;
+    put_trace(entry->ended_trace, after, w);
     return 0;
 }
