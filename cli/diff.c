@@ -102,23 +102,51 @@ static const char *const settings[] = { "worker_affinity", "worker_selector", "r
 
 #define NO_WORKER "no worker"
 
+static bool is_of(const struct json *placement, const char *pipeline)
+{
+    struct text name, replica;
+    (void)text_cut(text_of(json_text_or(placement, "pipeline_name", "")), '#', &name, &replica);
+    return text_is(name, pipeline);
+}
+
 /* "w1, w2", of all its replicas. */
 static void append_workers(struct text_builder *out, const struct json *placements, const char *pipeline)
 {
     for (const struct json *p = json_first(placements); p != NULL; p = json_next(p)) {
-        struct text name, replica;
-        (void)text_cut(text_of(json_text_or(p, "pipeline_name", "")), '#', &name, &replica);
         const char *worker = json_text_or(p, "worker_id", "");
-        if (text_is(name, pipeline)) text_append_format(out, "%s%s", out->length == 0 ? "" : ", ", *worker == '\0' ? NO_WORKER : worker);
+        if (is_of(p, pipeline)) text_append_format(out, "%s%s", out->length == 0 ? "" : ", ", *worker == '\0' ? NO_WORKER : worker);
     }
 }
 
 struct group_diff {
     const struct json *before, *after;       /* specs; `before` NULL: there is no such group */
     const struct json *running, *planned;    /* placements */
+    const struct json *diagnostics;          /* of the plan */
     struct text_builder out;
     bool has_changes;
 };
+
+/* It remembers something, and no warning says that one of its streams forgets. */
+static bool keeps_state(const struct group_diff *diff, const char *pipeline)
+{
+    bool keeps = false;
+    for (const struct json *p = json_first(diff->running); p != NULL; p = json_next(p)) keeps |= is_of(p, pipeline) && json_bool_or(p, "has_state", false);
+    for (const struct json *d = json_first(diff->diagnostics); d != NULL; d = json_next(d))
+        keeps &= strcmp(json_text_or(d, "pipeline", ""), pipeline) != 0 || strstr(json_text_or(d, "message", ""), "begins anew") == NULL;
+    return keeps && diff->planned != NULL;
+}
+
+static void append_effect(struct group_diff *diff, const char *pipeline)
+{
+    OWNED(text_builder) from = { 0 }, to = { 0 };
+    append_workers(&from, diff->running, pipeline);
+    append_workers(&to, diff->planned != NULL ? diff->planned : diff->running, pipeline);
+    const char *before = text_builder_cstr(&from), *after = text_builder_cstr(&to);
+    if (strcmp(after, NO_WORKER) == 0) text_append_cstr(&diff->out, "waits for a worker that fits");
+    else if (strcmp(before, after) == 0 || strcmp(before, NO_WORKER) == 0) text_append_format(&diff->out, "starts anew on %s", after);
+    else text_append_format(&diff->out, "moves from %s to %s", before, after);
+    if (keeps_state(diff, pipeline)) text_append_cstr(&diff->out, "; its streams keep what they remember");
+}
 
 static void diff_pipeline(struct group_diff *diff, const struct json *now)
 {
@@ -137,10 +165,9 @@ static void diff_pipeline(struct group_diff *diff, const struct json *now)
     if (!is_same && !line_diff(before, text_builder_view(&shown), "    ", &changes)) text_append_cstr(&changes, "    the end of its last line\n");
     for (size_t i = 0; i < ARRAY_COUNT(settings); i++) (void)diff_value(json_get(old, settings[i]), json_get(now, settings[i]), settings[i], "    ", &changes);
     if (changes.length == 0) return;
-    append_workers(&workers, diff->planned != NULL ? diff->planned : diff->running, name);
-    bool has_none = strcmp(text_builder_cstr(&workers), NO_WORKER) == 0;
-    text_append_format(&diff->out, "  pipeline %s: changes, and %s%s\n%s", name, has_none ? "waits for a worker that fits" : "starts anew on ",
-                       has_none ? "" : text_builder_cstr(&workers), text_builder_cstr(&changes));
+    text_append_format(&diff->out, "  pipeline %s: changes, and ", name);
+    append_effect(diff, name);
+    text_append_format(&diff->out, "\n%s", text_builder_cstr(&changes));
     diff->has_changes = true;
 }
 
@@ -206,7 +233,7 @@ static int diff_group(struct client *client, const struct spec_item *item, const
     if (exit_code == EXIT_DONE) exit_code = get_version(client, item->name, &group, &version);
     if (exit_code != EXIT_DONE) return exit_code;
     struct group_diff diff = { .before = json_get(version.json, "spec"), .after = wanted, .running = json_get(group.json, "placements"),
-                               .planned = json_get(plan.json, "placements") };
+                               .planned = json_get(plan.json, "placements"), .diagnostics = json_get(plan.json, "diagnostics") };
     diff_specs(&diff);
     sum->changes += diff.has_changes;
     printf("group %s: %s%s\n%s", item->name, diff.before == NULL ? "new" : diff.has_changes ? "changes" : "up to date",

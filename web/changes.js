@@ -48,7 +48,7 @@ export function changes(before, after) {
 
 // `homes(name)`: the workers that run it now; without it nothing is said of what starts anew.
 export const told = (c, homes) => html`${c.name ? html`Pipeline <b>${c.name}</b>: ` : 'The group: '}${c.what}${
-  homes && c.name && c.what === 'changes' ? `, and starts anew on ${homes(c.name)}` : ''}`;
+  homes && c.name && c.what === 'changes' ? `, and starts anew${c.settings.some(s => /^worker_/.test(s)) ? ', perhaps on another worker' : ` on ${homes(c.name)}`}` : ''}`;
 
 export const details = c => html`${c.settings.map(text => html`<p class="why"><code>${text}</code></p>`)}${c.lines.some(l => l[0] !== ' ') ? near(c.lines) : ''}`;
 

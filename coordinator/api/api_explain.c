@@ -28,6 +28,7 @@ struct explaining {
     struct placement *placement;
     const struct spec_pipeline *pipeline;
     const struct plan_use *use;        /* of that pipeline */
+    struct map existing;               /* instances of the group of that name */
     size_t shown_bytes;                /* candidates in the answer so far */
 };
 
@@ -65,8 +66,9 @@ static bool put_instance(struct json_writer *w, struct explaining *e, uint32_t r
         if (e->shown_bytes + candidates.length < CANDIDATES_BYTES_MAX) put_candidate(&inner, e, &p->candidates[i]);
     json_end_array(&inner);
     e->shown_bytes += candidates.length;
-    int chosen = placement_choose(p, &(struct placement_request){
-                                         .pipeline = pipeline, .use = *e->use, .placed = placed, .placed_count = *placed_count, .reason = &reason });
+    const struct worker *stay = placement_stay(p, pipeline, plan_find_existing(&e->existing, pipeline, replica));
+    int chosen = placement_choose(p, &(struct placement_request){ .pipeline = pipeline, .use = *e->use, .stay = stay, .placed = placed,
+                                                                  .placed_count = *placed_count, .reason = &reason });
     if (chosen >= 0) placed[(*placed_count)++] = (uint32_t)chosen;
     spec_instance_name(&name, pipeline, replica);
     json_begin_object(w);
@@ -86,6 +88,7 @@ static void respond_plan(struct request *req, const struct spec *spec, const str
     struct explaining explaining = { .placement = &placement };
     bool is_feasible = true;
     placement_init(&placement, backend_control(req->backend), clock_wall_ms());
+    plan_collect_existing(&explaining.existing, control_group(placement.control, spec->name));
     json_begin_array(&w);
     for (uint32_t i = 0; i < spec->pipelines.count; i++) {
         uint32_t placed[LIMIT_REPLICAS_MAX], placed_count = 0;
@@ -95,6 +98,7 @@ static void respond_plan(struct request *req, const struct spec *spec, const str
             is_feasible = put_instance(&w, &explaining, r, placed, &placed_count) && is_feasible;
     }
     json_end_array(&w);
+    map_free(&explaining.existing);
     json_begin_object(outer);
     json_field_bool(outer, "feasible", is_feasible);
     json_field_raw(outer, "placements", text_builder_view(&list));

@@ -415,6 +415,13 @@ static void await_target(struct change *change, struct instance *instance)
     else if (instance->current.worker == NULL || !worker_is_lost(instance->current.worker)) instance_unplace(change, instance, INSTANCE_DEPLOYING, why);
 }
 
+/* The plan of its update chose the worker that it names. */
+static bool is_drawn_to(const struct control *c, const struct instance *instance, const struct worker *preferred)
+{
+    const char *affinity = instance_spec(instance)->worker_affinity;
+    return c->format >= CONTROL_FORMAT_AFFINITY && affinity != NULL && strcmp(affinity, preferred->id) == 0;
+}
+
 void instance_renew(struct change *change, struct instance *instance, struct worker *preferred)
 {
     quarantine_forget(change, instance);
@@ -424,15 +431,16 @@ void instance_renew(struct change *change, struct instance *instance, struct wor
     const struct label_list *selector = &instance_spec(instance)->worker_selector;
     struct worker *worker = instance->current.worker;
     bool may_stay = worker != NULL && !worker_is_lost(worker) && !instance_is_gone(instance) && fits_its_worker(instance);
+    bool may_go = preferred != NULL && worker_takes_work(preferred) && (preferred == worker || worker_has_room(preferred));
     if (may_go_on(change->c, instance)) {
         go_on(change, instance);
         return;
     }
     if (instance->target.worker != NULL && worker_takes_work(instance->target.worker) && labels_match(&instance->target.worker->labels, selector))
         instance_assign(change, instance, instance->target.worker, MOVE_DEPLOY, NULL);
-    else if (may_stay)
+    else if (may_stay && !(may_go && is_drawn_to(change->c, instance, preferred)))
         instance_assign(change, instance, worker, MOVE_DEPLOY, NULL);
-    else if (preferred != NULL && worker_takes_work(preferred) && (preferred == worker || worker_has_room(preferred)))
+    else if (may_go)
         instance_assign(change, instance, preferred, MOVE_DEPLOY, NULL);
     else
         await_target(change, instance);

@@ -298,10 +298,25 @@ static void take_in(struct placement_candidate *candidate, const struct placemen
     candidate->trials += request->is_on_trial;
 }
 
+/* One that was moved away from its worker is not taken back. */
+const struct worker *placement_stay(const struct placement *p, const struct spec_pipeline *pipeline, const struct instance *existing)
+{
+    if (existing == NULL) return NULL;
+    const struct control *c = p->control;
+    const char *before = instance_spec(existing)->worker_affinity, *now = pipeline->worker_affinity;
+    bool is_new = c->format >= CONTROL_FORMAT_AFFINITY && now != NULL && (before == NULL || strcmp(before, now) != 0);
+    const struct placement_candidate *named = is_new ? placement_find(p, control_worker(c, now)) : NULL;
+    bool goes = named != NULL && named->worker != existing->current.worker && placement_obstacle(named, pipeline) == PLACEMENT_FREE;
+    return goes ? NULL : existing->current.worker;
+}
+
 int placement_choose(struct placement *p, const struct placement_request *request)
 {
     struct placement_candidate *chosen = placement_find(p, request->stay);
-    if (chosen != NULL && may_stay(chosen, request)) return (int)(chosen - p->candidates);
+    if (chosen != NULL && may_stay(chosen, request)) {
+        if (request->reason != NULL) text_append_cstr(request->reason, "it is there, and stays");
+        return (int)(chosen - p->candidates);
+    }
     if (p->is_exhausted && request->reason == NULL) return -1;
     bool is_replicated = request->pipeline->replicas > 1;
     if (is_replicated) count_siblings(p, request);

@@ -73,6 +73,8 @@ bool plan_use_has(const struct plan_use *use, const char *connector);
 void placement_mark_suspects(struct placement *p, const struct control *c, uint64_t wall_ms);
 bool placement_is_excluded(const struct placement *p, const struct worker *worker);
 struct placement_candidate *placement_find(const struct placement *p, const struct worker *worker);      /* NULL allowed, and if missing */
+/* `stay` of an update of `existing` (NULL: it is new): where it is, unless it names another worker than before, which can take it. */
+const struct worker *placement_stay(const struct placement *p, const struct spec_pipeline *pipeline, const struct instance *existing);
 /* Index of the chosen candidate, whose load it raises by one unless the instance stays there; -1 if nobody can take it. */
 int placement_choose(struct placement *p, const struct placement_request *request);
 enum placement_obstacle placement_obstacle(const struct placement_candidate *candidate, const struct spec_pipeline *pipeline);

@@ -41,6 +41,9 @@ void control_plan(const struct plan_input *in, struct command_list *out);
  * `diagnostics`: text of a JSON array, may be NULL. `uses`: one per pipeline. */
 struct command *plan_group_put(const struct plan_input *in, const struct spec *spec, const struct plan_use *uses, const char *diagnostics,
                                const struct group *group, enum version_action action, uint32_t *unplaced);
+/* The instances of `group` (NULL: none) as apply matches them with a new spec, and the one that stays this replica; NULL: it is new. */
+void plan_collect_existing(struct map *existing, const struct group *group);
+const struct instance *plan_find_existing(const struct map *existing, const struct spec_pipeline *pipeline, uint32_t replica);
 /* ASSIGNED with one manual move; its migration id is moves.items[0].migration_id. ERR_EXISTS already there, ERR_BUSY a move is
  * running, ERR_NOT_FOUND unplaced; *obstacle says why the target cannot take it (ERR_REFUSED). */
 MUST_CHECK int plan_migrate(const struct plan_input *in, const struct instance *instance, const struct worker *target,

@@ -29,8 +29,7 @@ static void add_uses(struct command *cmd, const struct spec *spec, const struct 
     }
 }
 
-/* Existing instances by "pipeline#replica", as apply matches them. */
-static void collect(struct map *existing, const struct group *group)
+void plan_collect_existing(struct map *existing, const struct group *group)
 {
     struct text_builder key = { 0 };
     for (uint32_t i = 0; group != NULL && i < group->instances.count; i++) {
@@ -42,7 +41,7 @@ static void collect(struct map *existing, const struct group *group)
     text_builder_free(&key);
 }
 
-static const struct instance *find_existing(const struct map *existing, const struct spec_pipeline *pipeline, uint32_t replica)
+const struct instance *plan_find_existing(const struct map *existing, const struct spec_pipeline *pipeline, uint32_t replica)
 {
     struct text_builder key = { 0 };
     text_append_format(&key, "%s#%u", pipeline->name, replica);
@@ -58,7 +57,7 @@ static bool place(struct planner *p, struct command *cmd, const struct spec_pipe
     char id[RNG_UUID_BYTES];
     if (existing == NULL) rng_uuid(p->in->ids, id);
     struct placement_request request = {
-        .pipeline = pipeline, .use = use, .stay = existing == NULL ? NULL : existing->current.worker, .placed = placed, .placed_count = *placed_count };
+        .pipeline = pipeline, .use = use, .stay = placement_stay(&p->placement, pipeline, existing), .placed = placed, .placed_count = *placed_count };
     int at = placement_choose(&p->placement, &request);
     *out = (struct command_placement){
         .pipeline = command_text(cmd, text_of(pipeline->name)),
@@ -75,14 +74,14 @@ static uint32_t add_placements(struct planner *p, struct command *cmd, const str
 {
     uint32_t unplaced = 0, placed[LIMIT_REPLICAS_MAX];
     struct map existing = { 0 };
-    collect(&existing, group);
+    plan_collect_existing(&existing, group);
     cmd->group_put.placements.items = command_items(cmd, spec_instances(spec), sizeof *cmd->group_put.placements.items);
     for (uint32_t i = 0; i < spec->pipelines.count; i++) {
         const struct spec_pipeline *pipeline = &spec->pipelines.items[i];
         struct plan_use use = uses == NULL ? (struct plan_use){ 0 } : uses[i];
         uint32_t placed_count = 0;
         for (uint32_t replica = 0; replica < pipeline->replicas; replica++)
-            unplaced += !place(p, cmd, pipeline, use, replica, find_existing(&existing, pipeline, replica), placed, &placed_count);
+            unplaced += !place(p, cmd, pipeline, use, replica, plan_find_existing(&existing, pipeline, replica), placed, &placed_count);
     }
     map_free(&existing);
     return unplaced;

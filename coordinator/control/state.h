@@ -266,13 +266,14 @@ struct history_event {
 
 /* Of commands and snapshots, as this version writes and reads them: one more for each command, value or field that an older one would not
  * understand. A group uses only what all its members know (control.format); who meets something newer stops instead of skipping it. */
-#define CONTROL_FORMAT 6u
+#define CONTROL_FORMAT 7u
 #define CONTROL_FORMAT_FORMER 3u       /* what ran before an update goes along (instance_former) */
 #define CONTROL_FORMAT_PUT 4u          /* a connector that was deleted meanwhile is not created by changing it */
 #define CONTROL_FORMAT_RETRY 4u        /* what ran before an update is tried again at once when its worker refuses it */
 #define CONTROL_FORMAT_SPARES 4u       /* members that do not vote until they are promoted */
 #define CONTROL_FORMAT_STANDBY 5u      /* a second worker follows what remembers something */
 #define CONTROL_FORMAT_GUARD 6u        /* and goes on with that while the pipeline moves to a third one */
+#define CONTROL_FORMAT_AFFINITY 7u     /* an update takes a pipeline to the worker that it newly names */
 
 struct member {
     uint32_t node_id;

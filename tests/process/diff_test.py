@@ -3,6 +3,7 @@ import json
 
 import pytest
 
+from tests.harness.cluster import Cluster
 from tests.harness.process import wait_until
 from tests.process.cli_test import perun, write_specs
 from tests.process.conftest import filter_program
@@ -75,6 +76,31 @@ def test_hidden_passwords_are_no_difference_and_what_begins_anew_is_named(single
     wait_until(lambda: single.api().get("pipeline-groups/g").json["placements"][0]["has_state"], 30, "the window to be known")
     done = perun(single, "diff", "-f", path)
     assert done.returncode == 6 and "s3cret" not in done.stdout and 'host: "localhost"' in done.stdout and "`Sums` begins anew: it remembers nothing of before" in done.stderr, done
+    assert "keep what they remember" not in done.stdout
+
+
+def test_where_an_update_runs_and_what_it_keeps_is_as_it_was_said(tmp_path):
+    """Though the other worker has less to do."""
+    sums = 'stream Sums = Reading.from(mq, topic: "in/0").window(2).aggregate(sum: sum(n))\n'
+    pipelines = [{"name": "sums", "source": sums, "worker_affinity": "w1"}, *({"name": name, "source": filter_program("a", "b"), "worker_affinity": "w1"} for name in "ab")]
+    path = tmp_path / "g.json"
+    with Cluster(coordinators=1, workers=2) as cluster:
+        def run(command):
+            path.write_text(json.dumps({"name": "g", "pipelines": pipelines}))
+            return perun(cluster, command, "-f", path, "--wait", "9")
+
+        def inject(n):
+            return cluster.api().post("pipeline-groups/g/inject", {"event_type": "Reading", "fields": {"n": n}}).json
+        cluster.add_mqtt_connector()
+        assert run("apply").returncode == 0
+        inject(3)
+        wait_until(lambda: cluster.api().get("pipeline-groups/g").json["placements"][0]["has_state"], 30, "the window to be known")
+        pipelines[0]["worker_affinity"], pipelines[1]["worker_affinity"] = "w2", None
+        assert [line for line in run("diff").stdout.splitlines() if line.startswith("  pipeline")] == [
+            "  pipeline sums: changes, and moves from w1 to w2; its streams keep what they remember", "  pipeline a: changes, and starts anew on w1"]
+        assert run("apply").returncode == 0
+        assert {name: place[0] for name, place in cluster.placements().items()} == {"g/sums": "w2", "g/a": "w1", "g/b": "w1"}
+        assert [event["fields"]["sum"] for event in inject(4)["worker_response"]["output_events"]] == [7]
 
 
 def test_versions_and_the_one_before(single, tmp_path):
@@ -159,7 +185,7 @@ def test_explain_says_where_pipelines_would_run_and_why_not_elsewhere(single, tm
     spec = write_specs(tmp_path, single)
     assert perun(single, "apply", "-f", spec).returncode == 0
     done = perun(single, "explain", "-f", spec)
-    assert done.returncode == 0 and done.stdout.startswith("plant/hot: on w1: least loaded of 1 eligible\n  WORKER  TAKES IT  WHY\n  w1      yes  "), done
+    assert done.returncode == 0 and done.stdout.startswith("plant/hot: on w1: it is there, and stays\n  WORKER  TAKES IT  WHY\n  w1      yes  "), done
     change(spec, group=lambda g: g["pipelines"][0].update(worker_selector={"zone": "a"}))
     done = perun(single, "explain", "-f", spec)
     assert (done.returncode, done.stdout) == (1, "plant/hot: nowhere: no worker can take it\n  WORKER  TAKES IT  WHY\n  w1      no        labels do not match\n"), done

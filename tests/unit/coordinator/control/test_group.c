@@ -122,6 +122,29 @@ TEST(replicas_are_spread_named_and_kept)
     world_free(&w);
 }
 
+static const char *put_affine(struct world *w, const char *source, const char *worker)
+{
+    char spec[128];
+    snprintf(spec, sizeof spec, "{'name':'g','pipelines':[{'name':'p0','source':'%s','worker_affinity':'%s'}]}", source, worker);
+    INVARIANT(world_put(w, spec, NULL) == 0);
+    world_settle(w);
+    return world_show(w, "p0");
+}
+
+TEST(a_changed_affinity_moves_the_pipeline_if_that_worker_can_take_it)
+{
+    struct world w;
+    start(&w);
+    CHECK_STR(put_affine(&w, "a", "w1"), "p0 Running w1@1");
+    CHECK_STR(put_affine(&w, "a", "w2"), "p0 Running w2@2");
+    CHECK_STR(put_affine(&w, "a", "w3"), "p0 Running w2@3");           /* there is none */
+    CHECK_INT(world_join(&w, "w3", 1), 0);
+    CHECK_STR(put_affine(&w, "b", "w3"), "p0 Running w2@4");           /* another program is no reason to move */
+    w.control->format = CONTROL_FORMAT_AFFINITY - 1;
+    CHECK_STR(put_affine(&w, "b", "w1"), "p0 Running w2@5");
+    world_free(&w);
+}
+
 TEST(a_selector_that_the_worker_no_longer_fits_moves_the_pipeline)
 {
     struct world w;
