@@ -37,6 +37,7 @@ static const struct finding_text {
 struct finding {
     const struct finding_text *text;
     char *cause;                             /* owned; NULL: the text says it all */
+    uint64_t count;                          /* found_count: of all its subjects together */
     struct map subjects;                     /* who has it; values are not used */
 };
 
@@ -54,7 +55,7 @@ struct doctor {
 };
 
 /* One finding for all who have it for the same cause (NULL: there is nothing to add). `subject` NULL: the cluster has it. */
-static void found(struct doctor *d, enum finding_kind kind, const char *subject, const char *cause)
+static struct finding *found(struct doctor *d, enum finding_kind kind, const char *subject, const char *cause)
 {
     OWNED(text_builder) key = { 0 };
     text_append_format(&key, "%d %s", (int)kind, cause == NULL ? "" : cause);
@@ -66,13 +67,18 @@ static void found(struct doctor *d, enum finding_kind kind, const char *subject,
         map_put(&d->findings, text_builder_view(&key), finding);
     }
     if (subject != NULL) map_put_cstr(&finding->subjects, subject, finding);
+    return finding;
 }
 
-static void found_count(struct doctor *d, enum finding_kind kind, const char *subject, uint64_t count)
+static void found_count(struct doctor *d, enum finding_kind kind, const char *subject, uint64_t count, const char *unit)
 {
-    char cause[32];
-    snprintf(cause, sizeof cause, "%llu", (unsigned long long)count);
-    if (count > 0) found(d, kind, subject, cause);
+    if (count == 0) return;
+    OWNED(text_builder) cause = { 0 };
+    struct finding *finding = found(d, kind, subject, NULL);
+    finding->count += count;
+    text_append_format(&cause, "%llu %s%s%s", (unsigned long long)finding->count, unit, finding->count == 1 ? "" : "s",
+                       finding->subjects.count > 1 ? " in all" : "");
+    mem_replace(&finding->cause, text_builder_cstr(&cause));
 }
 
 /* False: it could not be read, which is noted. */
@@ -239,7 +245,9 @@ static void look_at_members(struct doctor *d, const struct json *members)
     const char *version = version_of_leader(members);
     const char *since = d->client->stale_since;
     uint64_t voters = 0;
-    if (!json_is(json_get(members, "leader_id"), JSON_NUMBER)) found(d, FOUND_NO_LEADER, NULL, since[0] == '\0' ? NULL : since);
+    OWNED(text_builder) cause = { 0 };
+    text_append_format(&cause, "since %s", since);
+    if (!json_is(json_get(members, "leader_id"), JSON_NUMBER)) found(d, FOUND_NO_LEADER, NULL, since[0] == '\0' ? NULL : text_builder_cstr(&cause));
     for (const struct json *m = json_first(json_get(members, "members")); m != NULL; m = json_next(m)) {
         look_at_member(d, m, version);
         voters += strcmp(json_text_or(m, "role", ""), "voter") == 0;
@@ -275,10 +283,19 @@ static void look_at_keys(struct doctor *d, const struct json *members)
 struct workers {
     struct doctor *doctor;
     const char *version;                     /* of the leader, or NULL */
+    const struct json *losses;               /* events of the history, the oldest first */
     uint64_t ready, room;                    /* room: of all that are ready */
     uint64_t most, most_room;                /* of the one that runs the most */
     char most_id[LIMIT_NAME_BYTES_MAX + 1];
 };
+
+/* In the words of the history, as long as that has it. */
+static const char *why_lost(const struct workers *workers, const char *id, const char *why)
+{
+    for (const struct json *loss = json_first(workers->losses); loss != NULL; loss = json_next(loss))
+        if (strcmp(json_text_or(json_get(loss, "subject"), "id", ""), id) == 0) why = json_text_or(loss, "why", why);
+    return why;
+}
 
 static void look_at_worker(void *arg, const struct json *w)
 {
@@ -288,7 +305,8 @@ static void look_at_worker(void *arg, const struct json *w)
     uint64_t running = json_count(json_get(w, "assigned_pipelines")), most = json_u64_or(w, "max_pipelines", 0), room = most > running ? most - running : 0;
     bool is_ready = strcmp(status, "ready") == 0;
     d->workers++;
-    if (strcmp(status, "unhealthy") == 0 || strcmp(status, "dead") == 0) found(d, FOUND_WORKER_LOST, id, json_text_or(w, "status_reason", NULL));
+    bool is_lost = strcmp(status, "unhealthy") == 0 || strcmp(status, "dead") == 0;
+    if (is_lost) found(d, FOUND_WORKER_LOST, id, why_lost(workers, id, json_text_or(w, "status_reason", NULL)));
     if (strcmp(status, "draining") == 0) found(d, FOUND_WORKER_DRAINING, id, NULL);
     if (json_bool_or(w, "flapping", false)) found(d, FOUND_WORKER_FLAPPING, id, NULL);
     if (!is_ready) return;
@@ -297,7 +315,7 @@ static void look_at_worker(void *arg, const struct json *w)
     bool is_other = workers->version != NULL && strcmp(version, workers->version) != 0;
     if (is_other) found(d, FOUND_VERSIONS_DIFFER, text_builder_cstr(&name), version);
     if (strcmp(json_text_or(w, "transport", "ws"), "rest") == 0) found(d, FOUND_WORKER_NO_WEBSOCKET, id, NULL);
-    if (room == 0) found_count(d, FOUND_WORKER_FULL, id, most);
+    if (room == 0) found_count(d, FOUND_WORKER_FULL, id, most, "pipeline");
     add_node(d, "worker", id, json_text_or(w, "address", ""), true);
     workers->ready++;
     workers->room += room;
@@ -309,7 +327,9 @@ static void look_at_worker(void *arg, const struct json *w)
 
 static void look_at_workers(struct doctor *d, const char *version)
 {
+    OWNED(client_answer) losses = { 0 };
     struct workers workers = { .doctor = d, .version = version };
+    if (ask(d, "/events?kind=worker_lost&last=1000", &losses)) workers.losses = json_get(losses.json, "events");
     if (client_each(d->client, "/workers", "workers", look_at_worker, &workers) != EXIT_DONE) {
         map_put_cstr(&d->unseen, "workers", d);
         return;
@@ -317,7 +337,7 @@ static void look_at_workers(struct doctor *d, const char *version)
     if (workers.ready == 0) found(d, FOUND_NO_WORKER, NULL, NULL);
     if (workers.ready == 1) found(d, FOUND_ONE_WORKER, NULL, workers.most_id);
     uint64_t elsewhere = workers.room - workers.most_room;
-    if (workers.ready > 1 && workers.most > elsewhere) found_count(d, FOUND_NO_ROOM, workers.most_id, workers.most - elsewhere);
+    if (workers.ready > 1 && workers.most > elsewhere) found_count(d, FOUND_NO_ROOM, workers.most_id, workers.most - elsewhere, "pipeline");
 }
 
 /* ---- pipelines ---- */
@@ -356,10 +376,10 @@ static void look_at_counts(struct doctor *d)
         OWNED(text_builder) name = { 0 };
         text_append_format(&name, "%s/%s", json_text_or(p, "group", ""), json_text_or(p, "pipeline_name", ""));
         const char *path = text_builder_cstr(&name);
-        found_count(d, FOUND_DEAD_LETTERS, path, json_u64_or(p, "rejected", 0));
-        found_count(d, FOUND_INPUTS_MISSING, path, json_u64_or(p, "missing", 0));
-        found_count(d, FOUND_EVENTS_LOST, path, json_u64_or(p, "lost", 0));
-        found_count(d, FOUND_SESSION_LOST, path, json_u64_or(p, "sessions_lost", 0));
+        found_count(d, FOUND_DEAD_LETTERS, path, json_u64_or(p, "rejected", 0), "input");
+        found_count(d, FOUND_INPUTS_MISSING, path, json_u64_or(p, "missing", 0), "input");
+        found_count(d, FOUND_EVENTS_LOST, path, json_u64_or(p, "lost", 0), "event");
+        found_count(d, FOUND_SESSION_LOST, path, json_u64_or(p, "sessions_lost", 0), "time");
     }
 }
 
@@ -369,7 +389,7 @@ static void append_mend(struct text_builder *out, const struct doctor *d, const 
 {
     size_t position = 0;
     const struct map_entry *first = map_next(&finding->subjects, &position);
-    const char *mend = finding->text->mend, *at = strstr(mend, "{}");
+    const char *mend = finding->text->mend, *at = strchr(mend, '{');
     struct text group, pipeline;
     if (at == NULL) {
         text_append_cstr(out, mend);
@@ -377,9 +397,10 @@ static void append_mend(struct text_builder *out, const struct doctor *d, const 
     }
     text_append(out, text_slice(mend, (size_t)(at - mend)));
     if (first == NULL) text_append_cstr(out, d->join);
-    else if (text_cut(text_of(first->key), '/', &group, &pipeline)) text_append_format(out, "%.*s %.*s", TEXT_ARGS(group), TEXT_ARGS(pipeline));
-    else text_append_cstr(out, first->key);
-    text_append_cstr(out, at + 2);
+    else if (!text_cut(text_of(first->key), '/', &group, &pipeline)) text_append_cstr(out, first->key);
+    else if (at[1] != '}') text_append(out, group);
+    else text_append_format(out, "%.*s %.*s", TEXT_ARGS(group), TEXT_ARGS(pipeline));
+    text_append_cstr(out, strchr(at, '}') + 1);
 }
 
 static void print_finding(const struct doctor *d, const struct finding *finding)

@@ -48,7 +48,7 @@ def test_a_sound_cluster_has_no_findings_and_then_each_loss_is_one():
         cluster.workers[1].kill()
         code, found, _ = wait_for(cluster.peer_urls, "worker_lost", "one_worker")
         assert (code, found["worker_lost"]["subjects"], found["worker_lost"]["alert"]) == (1, ["w2"], "PerunWorkerUnhealthy")
-        assert found["worker_lost"]["mend"].endswith("perun delete worker w2")
+        assert found["worker_lost"]["mend"].endswith("perun delete worker w2") and found["worker_lost"]["cause"] == "connection closed by peer"
         cluster.coordinators[1].kill()
         cluster.wait_leader()
         _, found, _ = wait_for(cluster.peer_urls, "coordinator_down")
@@ -84,7 +84,10 @@ def test_what_is_wrong_with_pipelines_is_said_with_the_command_that_mends_it():
         assert found["pipeline_failed"]["subjects"] == ["g/fails"] and "PERUN_SECRET_NOT_SET" in found["pipeline_failed"]["cause"]
         assert found["pipeline_unplaced"]["subjects"] == ["h/p"] and "no ready worker has room and the labels" in found["pipeline_unplaced"]["cause"]
         assert found["standby_missing"]["subjects"] == ["g/avg"] and found["standby_missing"]["cause"] == "only one worker"
-        assert "perun trace g hot --fate rejected" in found["dead_letters"]["mend"]
+        assert re.search("perun trace g (hot|avg) --fate rejected", found["dead_letters"]["mend"])
+        assert found["worker_full"]["cause"] == "4 pipelines"
+        wait_until(lambda: findings(url)[1]["dead_letters"]["cause"] == "2 inputs in all", 30, "both that read the topic in one finding")
+        assert found["pipeline_failed"]["mend"].endswith("perun rollback g")
         told = doctor(url).stdout
         assert re.search(r"^critical  h/p: has no worker: no ready worker .*\n   users  .*\n    mend  .*\n    more  PerunPipelineNotRunning in ", told, re.M), told
         assert told.index("critical") < told.index("warning") and told.splitlines()[-1].endswith(" (coordinators 1, workers 1, pipelines 5)")
