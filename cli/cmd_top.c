@@ -32,14 +32,17 @@ static const struct layout {
     [WAITING] = { "NOT RUNNING|WORKER|STATUS|REASON", 1u << 1 | 1u << 2, 0 },
     [MOVING] = { "MOVING|FROM|TO|STATUS|REASON|MS", 1u << 1 | 1u << 3 | 1u << 4, 0 },
     [WORKERS] = { "WORKER|STATUS|IN/S|SHARE|PIPELINES|COORDINATOR", 1u << 4 | 1u << 5, 1u << 2 | 1u << 3 },
-    [RUNNING] = { "RUNNING|IN/S|OUT/S|WORKER|EPOCH", 1u << 3 | 1u << 4, 1u << 1 | 1u << 2 },
-    [NEWS] = { "AGO|JUST NOW|", 0, 0 },
+    [RUNNING] = { "RUNNING|IN/S|OUT/S|FILTERED|WORKER|EPOCH", 1u << 3 | 1u << 4 | 1u << 5, 1u << 1 | 1u << 2 | 1u << 3 },
+    [NEWS] = { "AGO|JUST NOW", 0, 0 },
 };
 #define NARROW_COLUMNS 60u
 #define NEWS_MAX 5u
+#define NEWS_AMONG 200u                      /* of so many events; most are steps of something else */
+#define LOSS_MS 120000                       /* so long a lost worker stands on top */
 
 struct picture {
     struct text_builder head;                /* two lines */
+    struct text_builder loss;                /* a third one, or nothing */
     struct table tables[TABLES];
     size_t pipelines, running, workers, ready;         /* also those that are not shown */
     const struct rates *rates;
@@ -56,6 +59,7 @@ static void picture_free(struct picture *picture)
 {
     for (size_t i = 0; i < TABLES; i++) table_free(&picture->tables[i]);
     text_builder_free(&picture->head);
+    text_builder_free(&picture->loss);
 }
 
 static void rate_cell(struct table *table, double rate)
@@ -63,7 +67,7 @@ static void rate_cell(struct table *table, double rate)
     table_cell(table, "%.*f", rate > 0 && rate < 9.95, rate);
 }
 
-#define BAR_CELLS 12.0
+#define BAR_CELLS 12
 
 static void add_worker(void *arg, const struct json *w)
 {
@@ -75,7 +79,8 @@ static void add_worker(void *arg, const struct json *w)
     table_cell(table, "%s", json_text_or(w, "id", ""));
     table_cell(table, "%s", json_text_or(w, "status", ""));
     rate_cell(table, in);
-    table_cell(table, "%.*s", all > 0 ? (int)(in / all * BAR_CELLS + 0.5) : 0, "############");
+    const char *bar = screen_has_symbols() ? "████████████" : "############";
+    table_cell(table, "%.*s", all > 0 ? (int)(in / all * BAR_CELLS + 0.5) * (int)strlen(bar) / BAR_CELLS : 0, bar);
     table_cell(table, "%llu/%llu", (unsigned long long)json_u64_or(w, "pipelines_running", 0), (unsigned long long)json_u64_or(w, "max_pipelines", 0));
     if (json_is(json_get(w, "coordinator"), JSON_NUMBER)) table_cell(table, "%llu", (unsigned long long)json_u64_or(w, "coordinator", 0));
     else table_cell(table, "-");
@@ -108,6 +113,8 @@ static void add_pipeline(struct picture *picture, const struct placed *placed)
     if (is_running) {
         rate_cell(table, placed->rate.in);
         rate_cell(table, placed->rate.out);
+        if (placed->rate.in > 0) table_cell(table, "%.0f %%", 100 * placed->rate.filtered / placed->rate.in);
+        else table_cell(table, "-");
         table_cell(table, "%s", worker);
         table_cell(table, "%llu", (unsigned long long)json_u64_or(placed->json, "epoch", 0));
     } else {
@@ -150,30 +157,90 @@ static void add_pipelines(struct picture *picture, const struct json *topology, 
     free(all);
 }
 
-static void ago_cell(struct table *table, const struct json *event)
+/* ---- what happened ---- */
+static int64_t time_of(const struct json *event)
 {
-    int64_t at_ms = 0;
-    if (clock_parse_time(text_of(json_text_or(event, "at", "")), 0, &at_ms) != 0) at_ms = 0;
-    int64_t passed_s = ((int64_t)clock_wall_ms() - at_ms) / 1000;
-    if (passed_s < 100) table_cell(table, "%lld s", (long long)(passed_s < 0 ? 0 : passed_s));
-    else if (passed_s < 6000) table_cell(table, "%lld min", (long long)(passed_s / 60));
-    else table_cell(table, "%lld h", (long long)(passed_s / 3600));
+    int64_t at_ms;
+    return clock_parse_time(text_of(json_text_or(event, "at", "")), 0, &at_ms) == 0 ? at_ms : 0;
 }
 
-/* The newest first. */
+static void append_ago(struct text_builder *out, const struct json *event)
+{
+    int64_t passed_s = ((int64_t)clock_wall_ms() - time_of(event)) / 1000;
+    if (passed_s < 100) text_append_format(out, "%lld s", (long long)(passed_s < 0 ? 0 : passed_s));
+    else if (passed_s < 6000) text_append_format(out, "%lld min", (long long)(passed_s / 60));
+    else text_append_format(out, "%lld h", (long long)(passed_s / 3600));
+}
+
+static bool is_failover(const struct json *event)
+{
+    return strcmp(json_text_or(json_get(event, "detail"), "reason", ""), "failover") == 0;
+}
+
+/* One loss, move or deployment is one line. */
+static bool is_news(const struct json *event)
+{
+    static const char *const steps[] = { "placement_assigned", "placement_running", "migration_started", "standby_in_sync", "worker_unhealthy" };
+    const char *kind = json_text_or(event, "kind", "");
+    for (size_t i = 0; i < ARRAY_COUNT(steps); i++)
+        if (strcmp(kind, steps[i]) == 0) return false;
+    return strcmp(kind, "migration_completed") != 0 || !is_failover(event);
+}
+
+/* The newest first: "worker w1 lost: connection closed by peer". */
 static void add_news(struct picture *picture, const struct json *events)
 {
     const struct json *newest[NEWS_MAX] = { NULL };
     size_t count = 0;
-    for (const struct json *e = json_first(events); e != NULL && count < NEWS_MAX; e = json_next(e)) newest[count++] = e;
-    while (count-- > 0) {
-        OWNED(text_builder) what = { 0 }, why = { 0 };
-        history_append_subject(&what, newest[count]);
-        history_append_why(&why, newest[count]);
-        ago_cell(&picture->tables[NEWS], newest[count]);
-        table_cell(&picture->tables[NEWS], "%s", json_text_or(newest[count], "kind", ""));
+    for (const struct json *e = json_first(events); e != NULL; e = json_next(e))
+        if (is_news(e)) newest[count++ % NEWS_MAX] = e;
+    for (size_t shown = 0; shown < NEWS_MAX && shown < count; shown++) {
+        const struct json *event = newest[(count - 1 - shown) % NEWS_MAX];
+        OWNED(text_builder) ago = { 0 }, what = { 0 }, why = { 0 };
+        const char *kind = json_text_or(event, "kind", ""), *type = json_text_or(json_get(event, "subject"), "type", "");
+        append_ago(&ago, event);
+        history_append_subject(&what, event);
+        history_append_why(&why, event);
+        bool is_move = strcmp(type, "migration") == 0, repeats_type = !is_move && text_starts_with(text_of(kind), type) && kind[strlen(type)] == '_';
+        text_append_cstr(&what, repeats_type ? " " : ", ");
+        for (const char *at = repeats_type ? kind + strlen(type) + 1 : kind; *at != '\0'; at++) text_append_char(&what, *at == '_' ? ' ' : *at);
+        table_cell(&picture->tables[NEWS], "%s", text_builder_cstr(&ago));
         table_cell(&picture->tables[NEWS], "%s%s%s", text_builder_cstr(&what), why.length > 0 ? ": " : "", text_builder_cstr(&why));
     }
+}
+
+struct loss {
+    const char *worker;
+    uint64_t moved;
+    int64_t last_ms;                         /* when the last of these ran again */
+};
+
+static void count_move(void *arg, const struct json *event)
+{
+    struct loss *loss = arg;
+    bool is_from_there = is_failover(event) && strcmp(json_text_or(json_get(event, "detail"), "source_worker", ""), loss->worker) == 0;
+    if (!is_from_there || strcmp(json_text_or(event, "kind", ""), "migration_completed") != 0) return;
+    loss->moved++;
+    loss->last_ms = time_of(event);
+}
+
+static int add_loss(struct picture *picture, struct client *client)
+{
+    OWNED(client_answer) answer = { 0 };
+    int exit_code = client_do(client, HTTP_GET, "/events?kind=worker_lost&last=1", NULL, &answer);
+    const struct json *event = json_first(json_get(answer.json, "events"));
+    if (exit_code != EXIT_DONE || event == NULL || (int64_t)clock_wall_ms() - time_of(event) > LOSS_MS) return exit_code;
+    struct text_builder *out = &picture->loss;
+    struct loss loss = { .worker = json_text_or(json_get(event, "subject"), "id", "") };
+    uint64_t since = json_u64_or(event, "index", 1) - 1, had = json_u64_or(json_get(event, "detail"), "pipelines", 0);
+    exit_code = history_each(client, &since, 0, NULL, count_move, &loss);
+    text_append_format(out, "%s lost ", loss.worker);
+    append_ago(out, event);
+    text_append_format(out, " ago: %s", json_text_or(event, "why", ""));
+    if (had > 0) text_append_format(out, "; %llu of its %llu pipelines ran elsewhere", (unsigned long long)loss.moved, (unsigned long long)had);
+    if (loss.moved > 0) text_append_format(out, " after %lld ms", (long long)(loss.last_ms - time_of(event)));
+    text_append_char(out, '\n');
+    return exit_code;
 }
 
 static void append_head(struct picture *picture, const struct json *members, const char *stale_since)
@@ -199,13 +266,14 @@ static int picture_take(struct picture *picture, struct rates *rates, struct cli
 {
     OWNED(client_answer) members = { 0 }, topology = { 0 }, news = { 0 };
     char newest[32];
-    (void)snprintf(newest, sizeof newest, "/events?last=%u", NEWS_MAX);
+    (void)snprintf(newest, sizeof newest, "/events?last=%u", NEWS_AMONG);
     int exit_code = rates_take(rates, client);
     if (exit_code == EXIT_DONE) exit_code = client_do(client, HTTP_GET, "/members", NULL, &members);
     if (exit_code == EXIT_DONE) exit_code = client_do(client, HTTP_GET, "/topology", NULL, &topology);
     if (exit_code == EXIT_DONE) exit_code = client_do(client, HTTP_GET, newest, NULL, &news);
     if (exit_code == EXIT_DONE) exit_code = client_each(client, "/workers", "workers", add_worker, picture);
     if (exit_code == EXIT_DONE) exit_code = client_each(client, "/migrations?active=true", "migrations", add_migration, &picture->tables[MOVING]);
+    if (exit_code == EXIT_DONE) exit_code = add_loss(picture, client);
     if (exit_code != EXIT_DONE) return exit_code;
     add_pipelines(picture, topology.json, only);
     add_news(picture, json_get(news.json, "events"));
@@ -219,9 +287,9 @@ static int picture_take(struct picture *picture, struct rates *rates, struct cli
 /* Each table gets an equal share of the lines that those above it have left. */
 static void picture_write(struct picture *picture, struct text_builder *out, const char *keys, size_t lines, size_t columns)
 {
-    size_t left = lines > HEAD_LINES ? lines - HEAD_LINES : 0, tables = 0;
+    size_t head = HEAD_LINES + (picture->loss.length > 0), left = lines > head ? lines - head : 0, tables = 0;
     for (size_t i = 0; i < TABLES; i++) tables += table_rows(&picture->tables[i]) > 0;
-    text_append_format(out, "%s%s\n", text_builder_cstr(&picture->head), keys);
+    text_append_format(out, "%s%s%s\n", text_builder_cstr(&picture->head), text_builder_cstr(&picture->loss), keys);
     for (size_t i = 0; i < TABLES; i++) {
         picture->tables[i].hidden = (columns < NARROW_COLUMNS ? layouts[i].wide : 0) | (rates_are_known(picture->rates) ? 0 : layouts[i].rates);
         size_t wanted = table_rows(&picture->tables[i]) + 2;
@@ -241,7 +309,9 @@ static int print_once(struct client *client)
     OWNED(text_builder) out = { 0 };
     picture_open(&picture, &rates);
     int exit_code = picture_take(&picture, &rates, client, "");
-    if (exit_code == EXIT_DONE) picture_write(&picture, &out, "", SIZE_MAX, SIZE_MAX);
+    size_t rows, columns = SIZE_MAX;
+    if (isatty(STDOUT_FILENO)) screen_size(&rows, &columns);
+    if (exit_code == EXIT_DONE) picture_write(&picture, &out, "", SIZE_MAX, columns);
     fputs(text_builder_cstr(&out), stdout);
     return exit_code;
 }

@@ -37,7 +37,8 @@ static void compute(struct rates *rates, const struct json *before, const struct
         append_name(&name, row);
         const struct json *former = map_get_cstr(&old, text_builder_cstr(&name));
         struct rate *own = &rates->items[used++], *of_worker = map_get_cstr(&rates->by_name, worker);
-        *own = (struct rate){ per_second(former, row, "events_in", seconds), per_second(former, row, "events_out", seconds) };
+        *own = (struct rate){ per_second(former, row, "events_in", seconds), per_second(former, row, "events_out", seconds),
+                              per_second(former, row, "events_filtered", seconds) };
         (void)map_put_cstr(&rates->by_name, text_builder_cstr(&name), own);
         if (of_worker == NULL) (void)map_put_cstr(&rates->by_name, worker, of_worker = &rates->items[used++]);
         add(of_worker, *own);

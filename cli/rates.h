@@ -7,7 +7,7 @@
 #define RATES_SAMPLES 6u                     /* workers count at moments of their own: two pictures alone would show nothing, or the double */
 
 struct rate {
-    double in, out;
+    double in, out, filtered;
 };
 
 struct rates {                               /* zeroed is empty */

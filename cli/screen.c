@@ -2,10 +2,13 @@
 
 #include <locale.h>
 #include <signal.h>
+#include <stdlib.h>
 #include <sys/ioctl.h>
 #include <termios.h>
 #include <unistd.h>
 #include <wchar.h>
+
+#include "common/base/mem.h"
 
 #define ENTER "\x1b[?1049h\x1b[?25l"     /* the other screen, no cursor */
 #define LEAVE "\x1b[?25h\x1b[?1049l"
@@ -18,6 +21,16 @@ void screen_size(size_t *rows, size_t *columns)
     bool is_known = ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_row > 0 && size.ws_col > 0;
     *rows = is_known ? size.ws_row : 24;
     *columns = is_known ? size.ws_col : 80;
+}
+
+bool screen_has_symbols(void)
+{
+    static const char *const names[] = { "LC_ALL", "LC_CTYPE", "LANG" };
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
+        const char *locale = getenv(names[i]);
+        if (locale != NULL && locale[0] != '\0') return strcasestr(locale, "utf") != NULL;
+    }
+    return false;
 }
 
 size_t screen_fit(struct text text, size_t columns, size_t *used)

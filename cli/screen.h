@@ -12,6 +12,8 @@
 void screen_size(size_t *rows, size_t *columns);
 /* The bytes of `text` that fit into so many columns; *used of them are taken. Letters of some scripts take two, others none. */
 size_t screen_fit(struct text text, size_t columns, size_t *used);
+/* Whether the locale lets more than ASCII be shown. */
+bool screen_has_symbols(void);
 /* To `out`; on a terminal lines that are too long go on below their last column. */
 void screen_print(struct text text, FILE *out);
 /* Until screen_close, or a signal ends the process. Keys are not shown. */

@@ -97,7 +97,8 @@ static void append_as_lines(const struct table *table, struct text_builder *out)
     for (size_t i = table->columns; i < table->count; i++) {
         size_t column = i % table->columns;
         if (column == 0 && i > table->columns) text_append_char(out, '\n');
-        if ((table->hidden >> column & 1) == 0) text_append_format(out, "%-*s  %s\n", (int)widest, table->cells[column], table->cells[i]);
+        struct text name = text_trim(text_of(table->cells[column])), cell = text_trim(text_of(table->cells[i]));
+        if ((table->hidden >> column & 1) == 0) text_append_format(out, "%-*.*s  %.*s\n", (int)widest, TEXT_ARGS(name), TEXT_ARGS(cell));
     }
 }
 
@@ -107,7 +108,7 @@ void table_print(const struct table *table, FILE *out)
     OWNED(text_builder) text = { 0 };
     table_append(table, &text);
     screen_size(&rows, &columns);
-    if (isatty(fileno(out)) && columns < NARROW_COLUMNS && !fits(text_builder_view(&text), columns)) {
+    if (isatty(fileno(out)) && columns < NARROW_COLUMNS && table_rows(table) > 0 && !fits(text_builder_view(&text), columns)) {
         text_builder_clear(&text);
         append_as_lines(table, &text);
     }

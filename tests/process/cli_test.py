@@ -12,7 +12,7 @@ import subprocess
 import termios
 import threading
 
-from tests.harness.cluster import binary
+from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import Process, free_port, wait_until
 from tests.process.conftest import deploy_filters, filter_program
@@ -103,7 +103,7 @@ def test_why_asks_a_running_pipeline_and_changes_nothing(single):
     for _ in range(2):
         done = perun(single, "why", "why", "p", "-", stdin=asked)
         assert done.returncode == 0 and [line for line in done.stderr.splitlines() if line.startswith("event ")] == [
-            "event 1: filtered: Fives: seq > 2 is false (seq = 1)", "event 2: passed: Fives: sum > 30 is false (sum = 25)"], done
+            "event 1: filtered: Fives: seq > 2 is false (seq = 1)", "event 2: filtered: Fives: sum > 30 is false (sum = 25)"], done
     done = perun(single, "why", "why", "p", "-", stdin=asked.replace('"seq":7', '"seq":17'))
     assert json.loads(done.stdout.strip().split("\t")[-1])["sum"] == 35 and taken() == 7, done
     spread = json.dumps({"event_type": "SensorReading", "seq": 1}, indent=2)                        # as a tool or an editor writes an event
@@ -227,6 +227,7 @@ def test_a_narrow_terminal_shows_everything(single):
     assert perun(single, "apply", "-f", "-", stdin=json.dumps({"connectors": wide})).returncode == 0
     assert shown(40, "get", "connectors") == "CONNECTOR  TYPE  DESCRIPTION\nmq         mqtt  炉子在大厅后面\nother      mqtt  x\n"
     assert shown(30, "get", "connectors").startswith("CONNECTOR    mq\nTYPE         mqtt\nDESCRIPTION  炉子在大厅后面\n\nCONNECTOR    other\n")
+    assert shown(20, "get", "migrations").startswith("GROUP ")        # none: that is seen
     assert shown(80, "get", "workers").startswith("WORKER  STATUS ")
     assert "(PERUN_STRONG)" in shown(4, "trace", "--help")             # no room at all: it ends all the same
     for columns in (40, 80):
@@ -374,7 +375,8 @@ def test_top_shows_rates_finds_and_holds_in_a_narrow_window(single):
     source = Source(single.broker.port, list(pairs)).start(50)
     ours, theirs = pty.openpty()
     fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, 40, 0, 0))
-    top = subprocess.Popen([binary(), "top", "--interval", "0.2", "--server", single.peer_urls[0]], stdin=theirs, stdout=theirs, stderr=theirs)
+    top = subprocess.Popen([binary(), "top", "--interval", "0.2", "--server", single.peer_urls[0]], stdin=theirs, stdout=theirs, stderr=theirs,
+                           env={**os.environ, "LC_ALL": "C"})
     os.close(theirs)
     seen = read_until(ours, b"#")                                      # a worker's share, as soon as there are rates
     below = read_until(ours, b"AGO", seen[seen.index(b"#"):])          # a picture may come in pieces
@@ -393,6 +395,17 @@ def test_top_shows_rates_finds_and_holds_in_a_narrow_window(single):
     assert b"passed" in read_until(ours, b"passed") and top.wait(20) == 0
     os.close(ours)
     source.close()
+
+
+def test_top_tells_a_loss_as_one_sentence():
+    with Cluster(coordinators=1, workers=2) as cluster:
+        deploy_filters(cluster, 12)
+        had = sum(place[0] == "w2" for place in cluster.placements().values())
+        cluster.worker("w2").kill()
+        sentence = rf"\nw2 lost \d+ s ago: connection closed by peer; {had} of its {had} pipelines ran elsewhere after \d+ ms\n"
+        shown = wait_until(lambda: re.search(sentence, perun(cluster, "top").stdout), 30, "the loss to be told").string
+        news = shown.split("JUST NOW\n")[1]
+        assert re.match(r"\d+ s +worker w2 lost: connection closed by peer\n", news) and "group filters created" in news, shown
 
 
 def test_top_moves_the_chosen_pipeline(single):
