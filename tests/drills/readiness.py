@@ -14,8 +14,9 @@ LEVELS = {
 PROBLEM_CHARACTERS = 160
 HEAD = """# Readiness
 
-Is perun ready for your plant? This page is written by `tests/drills/run readiness` from what the drills measured. What to do when something fails
-stands in the [runbooks](runbooks.md); what becomes of events in [guarantees.md](guarantees.md).
+Is perun ready for your plant? This page is written by `tests/drills/run readiness` from what the drills measured.
+What to do when something fails stands in the [runbooks](runbooks.md); what becomes of events in
+[guarantees.md](guarantees.md).
 
 ## Go or no-go
 
@@ -35,9 +36,9 @@ How one notices, what users see, what to do first, how to recover and what never
 RESULTS = """
 ## Results
 
-Three times are p50 / p99 / slowest. Load: how many processes wanted a core at the end; above the number of cores times tell of the machine, not of
-perun. Few: fewer repetitions than the drill is meant to have, or a quick run, in which counts are judged and times are not. Not proven: the failure
-did not come about.
+Three times are p50 / p99 / slowest. Load: how many processes wanted a core at the end; above the number of cores
+times tell of the machine, not of perun. Few: fewer repetitions than the drill is meant to have, or a quick run, in
+which counts are judged and times are not. Not proven: the failure did not come about.
 
 | Drill | Result | Measured | n | When, where |
 |---|---|---|---|---|

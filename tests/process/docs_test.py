@@ -16,6 +16,15 @@ PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md")), ROOT / "depl
 BLOCK = re.compile(r"^```\w*\n(.*?)^```$", re.M | re.S)
 
 
+def read(page):
+    """Commands that go on in the next line stand in one."""
+    return re.sub(r" \\\n +", " ", page.read_text())
+
+
+def typed_with_answers(block):
+    return re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", block, re.M)
+
+
 def anchors(path):
     """As GitHub makes them of headings."""
     text = re.sub(r"^```.*?^```$", "", path.read_text(), flags=re.M | re.S)
@@ -41,7 +50,7 @@ def flags_of(command):
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
 def test_commands_and_flags_exist(page):
-    text = page.read_text().replace("\\|", "|")
+    text = read(page).replace("\\|", "|")
     typed = re.findall(r"^(?:\$ )?(perun [a-z].*)$", "".join(BLOCK.findall(text)), re.M) + re.findall(r"`(perun [a-z][^`]*)`", BLOCK.sub("", text))
     for line in typed:
         words = line.split("  #")[0].split(" >")[0].split()
@@ -67,17 +76,17 @@ def plain(text):
 
 def test_five_minutes_by_hand(tmp_path):
     """The README in one shell, typed by somebody who is not faster than the cluster."""
-    text = (ROOT / "README.md").read_text().split("## Five minutes by hand\n")[1].split("\n## ")[0]
+    text = read(ROOT / "README.md").split("## Five minutes by hand\n")[1].split("\n## ")[0]
     ports = {"18830": free_port(), "9100": free_port(2), "9001": free_port(), "9002": free_port()}
     waits = {"perun apply": '[ "$(perun get workers | grep -c " ready ")" = 2 ]', "perun get workers": "perun get workers | grep -q unhealthy",
              "mosquitto_pub": 'grep -q "Sending SUBACK to auto" /tmp/perun.log', "perun migrate": '[ -z "$(jobs -r %5 2>/dev/null)" ]'}
     script, wanted = ["set -m", f"cd {tmp_path}"], {}
     for block in BLOCK.findall(text):
         if not block.startswith("$ "):
-            lines = [line for line in block.splitlines() if not line.startswith(".ci/install")]
+            lines = [line for line in block.splitlines() if not line.startswith((".ci/install", "export PATH"))]
             script += [line.replace("perun coordinator", "perun coordinator --port 9100").replace("mosquitto -p", "mosquitto -v -p") for line in lines]
             continue
-        for command, output in re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", block, re.M):
+        for command, output in typed_with_answers(block):
             if command.startswith("cat "):
                 (tmp_path / command[4:]).write_text(output)
                 continue
@@ -99,8 +108,19 @@ def test_five_minutes_by_hand(tmp_path):
     assert '{"event_type":"SensorReading","sensor":7,"temperature":71.5}' in done.stdout
 
 
+def test_the_api_answers_as_its_first_example_says(single, tmp_path):
+    (_, _), *steps = typed_with_answers(BLOCK.search(read(ROOT / "docs/api.md"))[1])
+    env = {**os.environ, "API": single.peer_urls[0] + "/api/v1/cluster"}
+    for command, answer in steps:
+        if command.startswith("cat "):
+            (tmp_path / command[4:]).write_text(answer)
+            continue
+        done = subprocess.run(["bash", "-c", command], env=env, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+        assert done.stdout.strip() == answer.replace("\n ", "").strip(), done
+
+
 def section(title):
-    return (ROOT / "docs/operating.md").read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
+    return read(ROOT / "docs/operating.md").split(f"\n## {title}\n")[1].split("\n## ")[0]
 
 
 def commands(title):

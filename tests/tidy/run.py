@@ -14,6 +14,8 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 FUNCTION_LINES_MAX = 60
 FILE_LINES_MAX = 1000
 LINE_LENGTH_MAX = 160
+PAGE_COLUMNS_MAX = 120
+WIDE_PAGES = {"docs/guarantees.md"}
 
 # Who may include whom: the diagram of the architecture. A folder may always include itself.
 LAYERS = {
@@ -211,6 +213,16 @@ def check_readmes():
             find(folder + "/README.md", 31, "longer than 30 lines")
 
 
+def check_pages():
+    """Of what users read. Tables that a program writes are as wide as what it found."""
+    for page in ["README.md", "docker/README.md", "deploy/README.md", "deploy/k8s/README.md", *(f"docs/{p.name}" for p in ROOT.glob("docs/*.md"))]:
+        text = (ROOT / page).read_text()
+        is_written = re.search(r"(Generated|is written) by `", text[:300])
+        for number, line in enumerate(text.split("\n"), 1):
+            if len(line) > PAGE_COLUMNS_MAX and not (is_written and line.startswith("|")) and page not in WIDE_PAGES:
+                find(page, number, f"longer than {PAGE_COLUMNS_MAX} characters")
+
+
 def check_generated_docs():
     done = subprocess.run([sys.executable, ROOT / "docs/generate", "--check"], capture_output=True, text=True)
     findings.extend(done.stdout.split("\n")[:-1])
@@ -223,7 +235,7 @@ def check_error_codes(texts):
     listed = set(re.findall(r'^X\((\d+), "([a-z_]+)"', (ROOT / "common/net/api_errors.def").read_text(), re.M))
     contract = set()
     table = (ROOT / "docs/api.md").read_text().split("### 1.3")[1].split("### 1.4")[0]
-    for statuses, codes in re.findall(r"^\| ([\d, ]+) \| (.*) \|$", table, re.M):
+    for statuses, codes in re.findall(r"^- \*\*([\d, ]+)\*\*:(.*(?:\n  .*)*)", table, re.M):
         contract.update((status.strip(), code) for status in statuses.split(",") for code in re.findall(r"`([a-z_]+)`", codes))
     for status, code in sorted(listed - contract):
         find("common/net/api_errors.def", 1, f"{status} {code} is no error of docs/api.md")
@@ -262,6 +274,7 @@ def main():
             check_globals(path, code)
     check_dead_headers(paths, texts)
     check_readmes()
+    check_pages()
     check_generated_docs()
     check_error_codes(texts)
     check_machine_paths()
