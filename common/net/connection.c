@@ -1,8 +1,9 @@
-/* One raw socket of the library. Rules that keep the library out of its weak spots: while it holds back output we stop its
- * input (it would spin on a readable socket that it does not read), it is closed only from a task (never inside one of its
- * callbacks), and all deadlines are ours (its timers sleep when they are armed outside its callbacks). */
+/* One raw socket of the library. Rules that keep the library out of its weak spots: we write to the socket ourselves (while
+ * it holds back output it reads nothing, and two such ends wait for each other for ever), it is closed only from a task
+ * (never inside one of its callbacks), and all deadlines are ours (its timers sleep when they are armed outside its callbacks). */
 #include "common/net/connection.h"
 
+#include <errno.h>
 #include <linux/sockios.h>
 #include <netinet/tcp.h>
 #include <sys/ioctl.h>
@@ -189,7 +190,7 @@ void connection_finish(struct connection *c, uint64_t flush_ms)
 /* ---- output ---- */
 static void apply_input(struct connection *c)
 {
-    bool is_on = c->is_input_wanted && c->held_bytes == 0;
+    bool is_on = c->is_input_wanted && (!c->is_blocked || connection_unsent_bytes(c) <= c->duplex_bytes_max);
     if (is_on == c->is_input_on || c->wsi == NULL) return;
     c->is_input_on = is_on;
     lws_rx_flow_control(c->wsi, is_on);
@@ -209,20 +210,23 @@ static void trim_out(struct connection *c)
 static void flush(struct connection *c)
 {
     if (c->wsi == NULL || c->is_closing || c->is_in_data) return;
-    while (c->out_at < c->out.length && c->held_bytes == 0) {
+    while (c->out_at < c->out.length && !c->is_blocked) {
         size_t chunk = c->out.length - c->out_at;
         if (chunk > CONNECTION_WRITE_BYTES_MAX) chunk = CONNECTION_WRITE_BYTES_MAX;
-        if (lws_write(c->wsi, c->out.data + c->out_at, chunk, LWS_WRITE_RAW) < 0) {
+        ssize_t sent = send(lws_get_socket_fd(c->wsi), c->out.data + c->out_at, chunk, MSG_NOSIGNAL | MSG_DONTWAIT);
+        if (sent < 0 && errno != EAGAIN && errno != EINTR) {
             connection_abort(c);
             return;
         }
-        c->out_at += chunk;
-        c->sent_bytes += chunk;
-        if (lws_partial_buffered(c->wsi)) c->held_bytes = chunk;
+        size_t taken = sent < 0 ? 0 : (size_t)sent;
+        c->out_at += taken;
+        c->sent_bytes += taken;
+        c->is_blocked = taken < chunk;
+        if (c->is_blocked) lws_callback_on_writable(c->wsi);
     }
     trim_out(c);
     apply_input(c);
-    if (c->is_finishing && c->out.length == 0 && c->held_bytes == 0) start_linger(c);
+    if (c->is_finishing && c->out.length == 0) start_linger(c);
 }
 
 static void queue(struct connection *c, const void *data, size_t length)
@@ -257,7 +261,7 @@ void connection_write_text(struct connection *c, struct text data)
 
 size_t connection_unsent_bytes(const struct connection *c)
 {
-    return c->out.length - c->out_at + c->held_bytes;
+    return c->out.length - c->out_at;
 }
 
 size_t connection_unacknowledged_bytes(const struct connection *c)
@@ -324,8 +328,8 @@ void connection_start(struct connection *c)
 
 static void on_library_writeable(struct connection *c)
 {
-    bool was_blocked = c->held_bytes != 0;
-    c->held_bytes = 0;                           /* the library calls only when it holds nothing back */
+    bool was_blocked = c->is_blocked;
+    c->is_blocked = false;
     flush(c);
     apply_input(c);
     if (was_blocked) tell_drained(c);

@@ -28,9 +28,9 @@ struct connection {
     const struct connection_events *events;
     void *self;
     struct bytes_buffer out;
-    size_t out_at;                               /* bytes of `out` handed to the library */
-    uint64_t sent_bytes;                         /* handed to the library since the start */
-    size_t held_bytes;                           /* bound on what the library holds back from the socket */
+    size_t out_at;                               /* bytes of `out` that the kernel has */
+    uint64_t sent_bytes;                         /* since the start */
+    size_t duplex_bytes_max;                     /* it is read though its output waits, as long as no more than this does */
     uint64_t deadline_ms;                        /* 0: none */
     uint64_t finish_by_ms;                       /* bound on connection_finish */
     struct loop_task kill_task;
@@ -39,6 +39,7 @@ struct connection {
     bool counts_for_ip;
     bool was_open;                               /* the TLS handshake included */
     bool is_in_data;                             /* inside on_data: writes are gathered */
+    bool is_blocked;                             /* the kernel takes no more: on_library_writeable follows */
     bool is_input_wanted;
     bool is_input_on;
     bool is_finishing;                           /* input is thrown away, the rest of the output leaves */

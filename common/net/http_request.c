@@ -239,7 +239,7 @@ void http_stream_send(struct http_request *request, struct text piece)
     if (request->is_chunked) text_append_format(&out, "%zx\r\n", piece.length);
     text_append(&out, piece);
     if (request->is_chunked) text_append_cstr(&out, "\r\n");
-    bool was_blocked = hc->connection->held_bytes != 0;
+    bool was_blocked = hc->connection->is_blocked;
     connection_write_text(hc->connection, text_builder_view(&out));
     if (!was_blocked) http_connection_update(hc);        /* the stall deadline runs from the first blocked write */
 }

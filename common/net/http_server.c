@@ -28,7 +28,7 @@ void http_connection_update(struct http_connection *hc)
     if (c == NULL || hc->state == HTTP_ENDING) return;
     connection_set_input(c, hc->state < HTTP_ANSWERING ? connection_unsent_bytes(c) < HTTP_OUTPUT_BYTES_MAX
                                                        : hc->in.length < HTTP_INPUT_BYTES_MAX);
-    if (c->held_bytes != 0) {
+    if (c->is_blocked) {
         hc->stall_mark = c->sent_bytes;
         connection_set_deadline(c, HTTP_STALL_MS);
     } else if (hc->state == HTTP_READING_HEAD) {
@@ -46,7 +46,7 @@ static void on_deadline(void *self)
 {
     struct http_connection *hc = self;
     static const struct http_problem late = { .status = 408, .code = "request_timeout", .text = "the request took too long to arrive" };
-    if (hc->connection->held_bytes != 0) {
+    if (hc->connection->is_blocked) {
         if (hc->connection->sent_bytes == hc->stall_mark) connection_abort(hc->connection);
         else http_connection_update(hc);
     } else if (hc->state == HTTP_READING_BODY || (hc->state == HTTP_READING_HEAD && hc->in.length > 0)) {

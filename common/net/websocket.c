@@ -213,10 +213,17 @@ static void on_data(void *self, struct bytes data)
     if (ws->is_client) on_handshake_data(ws);
 }
 
+/* Both ends speak unasked, so each must listen while it waits. What a peer causes beyond our own queue, by TLS, ends the listening. */
+static void set_up(struct connection *connection)
+{
+    connection_bound_output(connection, KERNEL_BYTES_MAX);
+    connection->duplex_bytes_max = 2 * (size_t)LIMIT_WS_QUEUE_BYTES_MAX;
+}
+
 static void on_dialled(void *self)
 {
     struct websocket *ws = self;
-    connection_bound_output(ws->connection, KERNEL_BYTES_MAX);
+    set_up(ws->connection);
     connection_write(ws->connection, ws->request.data, ws->request.length);
     bytes_buffer_free(&ws->request);
 }
@@ -281,7 +288,7 @@ struct websocket *websocket_accept(struct http_server *server, struct http_conne
     ws->server = server;
     http_server_socket_added(server, &ws->server_node);          /* first: a closing server must not see a count of 0 */
     ws->connection = http_connection_release(hc, &socket_events, ws, &ws->early);
-    connection_bound_output(ws->connection, KERNEL_BYTES_MAX);
+    set_up(ws->connection);
     snprintf(ws->peer, sizeof ws->peer, "%s", ws->connection->peer);
     snprintf(ws->local, sizeof ws->local, "%s", ws->connection->local);
     char answer[192];

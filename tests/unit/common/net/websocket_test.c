@@ -177,6 +177,25 @@ TEST(a_full_queue_is_an_error)
     fixture_close(&f);
 }
 
+TEST(both_sides_may_have_much_to_say_at_once)
+{
+    struct fixture f;
+    struct peer peer;
+    CHECK(open_pair(&f, &peer));
+    char *data = mem_zalloc(LIMIT_WS_MESSAGE_BYTES_MAX);
+    for (int i = 0; i < 3; i++) {                        /* more than the kernel holds, in either direction */
+        CHECK_INT(websocket_send(f.socket, text_slice(data, LIMIT_WS_MESSAGE_BYTES_MAX)), 0);
+        CHECK_INT(websocket_send(peer.socket, text_slice(data, LIMIT_WS_MESSAGE_BYTES_MAX)), 0);
+    }
+    while (peer.messages < 6) {                          /* its own come back */
+        peer.has_message = false;
+        CHECK(fixture_wait(&f, &peer.has_message));
+    }
+    CHECK_INT(f.messages, 3);
+    free(data);
+    fixture_close(&f);
+}
+
 TEST(stopping_the_loop_closes_dialled_and_accepted_sockets_once)
 {
     struct fixture f;
