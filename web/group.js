@@ -4,14 +4,14 @@ import { homes, state, watch, WORDS } from './store.js';
 import { get, send } from './api.js';
 import { changes, details, rest, told } from './changes.js';
 
-const RETRY_MS = 1000;
+const RETRY_MS = 1000, FIRST = 60;                          // of more pipelines the others are shown on request
 const MARK = { active: 'run', rolled_back: 'fail' };
 
 export const title = ([group]) => group;
 
 export function mount(root, [group]) {
   const path = `/pipeline-groups/${encodeURIComponent(group)}`, specs = new Map();
-  let history = null, from = 0, to = 0, problem = '', outcome = null, busy = false, again = 0, isLeft = false;
+  let history = null, from = 0, to = 0, problem = '', outcome = null, busy = false, again = 0, isLeft = false, most = FIRST;
   render(root, html`<p class="crumb"><a href="#/pipelines">Pipelines</a></p><div id="head"></div>
     <div class="two versions"><section class="panel" id="versions"></section><section class="panel" id="difference"></section></div>
     <dialog id="confirm" class="ask" aria-labelledby="question"></dialog>`);
@@ -22,17 +22,19 @@ export function mount(root, [group]) {
     ${icon(MARK[v.state] || 'skip', v.state.replace('_', ' '))}<b>${v.version}</b><span>${v.action} by ${v.actor}</span>
     <small>${v.version === history.current ? 'now' : v.state === 'rolled_back' ? 'rolled back' : ''}</small><time title="${v.at}">${ago(v.at)} ago</time></button></li>`;
   const choice = (id, label, list) => html`<select id="${id}" aria-label="${label}">${list.map(n => html`<option value="${n}">${n ? `version ${n}` : 'nothing'}</option>`)}</select>`;
+  const some = (list, one) => html`${list.slice(0, most).map(one)}${list.length > most
+    ? html`<button type="button" class="chip" data-all>and ${list.length - most} more</button>` : ''}`;
   const difference = () => {
     const a = from ? specs.get(from) : null, b = specs.get(to);
     if (!b || (from && !a)) return html`<p class="empty pad">${problem || 'Reading …'}</p>`;
     const list = changes(a, b);
-    return list.length ? html`${list.map(c => html`<section class="pad"><h3>${told(c)}</h3>${details(c)}</section>`)}` : html`<p class="empty pad">No difference.</p>`;
+    return list.length ? some(list, c => html`<section class="pad"><h3>${told(c)}</h3>${details(c)}</section>`) : html`<p class="empty pad">No difference.</p>`;
   };
   const update = () => {
     const mine = state.pipelines.filter(p => p.group === group), off = mine.filter(p => p.state !== 'run').length;
     render($('#head'), html`<div class="titled"><h1>${group}</h1><span class="state">${history ? html`${icon(off ? 'wait' : 'run')}
       version ${history.current}, ${mine.length - off} of ${mine.length} run` : ''}</span></div>
-      <p class="facts">${mine.map(p => html`<a href="#/p/${encodeURIComponent(group)}/${encodeURIComponent(p.name)}">${icon(p.state, WORDS[p.state])} ${p.name}</a>`)}</p>
+      <p class="facts">${some(mine.sort((a, b) => (a.state === 'run') - (b.state === 'run')), p => html`<a href="#/p/${encodeURIComponent(group)}/${encodeURIComponent(p.name)}">${icon(p.state, WORDS[p.state])} ${p.name}</a>`)}</p>
       ${outcome ? html`<p class="${outcome.bad ? 'reason' : 'why'}" role="status">${icon(outcome.bad ? 'fail' : 'run')} ${outcome.text}</p>` : ''}`);
     render($('#versions'), html`<header><h2>Versions</h2></header>${history ? html`<ol class="picks">${history.versions.map(version)}</ol>`
       : html`<p class="empty pad">${problem || 'Reading …'}</p>`}`);
@@ -88,6 +90,7 @@ export function mount(root, [group]) {
     await load();
   };
   root.onclick = e => {
+    if ('all' in e.target.dataset) { most = Infinity; update(); return; }
     const button = e.target.closest('button');
     if (button?.dataset.version) show(before(Number(button.dataset.version)), Number(button.dataset.version));
     else if (button?.id === 'back' && !busy) ask();

@@ -62,6 +62,9 @@ def test_who_comes_after_a_large_loss_reads_the_whole_story(page):
         page.wait_text("its 310 pipelines ran elsewhere", ".verdict")
         page.wait_text("until all 310 pipelines ran again", "#side")
         assert "looks for a worker" not in page.text("#now")
+        page.run("location.hash = '#/g/filters'")
+        page.wait_text("and 250 more", "#difference")
+        assert page.run("document.querySelector('[data-all]').click(); document.querySelectorAll('.facts a, #difference h3').length") == 620
 
 
 def test_what_nobody_can_take_over_and_who_cannot_be_elected_is_said(cluster, page):
@@ -400,6 +403,9 @@ def test_a_screen_reader_finds_its_way_through_a_plant_in_trouble(plant, page):
             assert any(role == "link" and name.startswith("ovens/cold") for role, name, _ in parts), screen
         if screen == "pipelines":
             assert {("button", "all 7", "true"), ("button", "runs 6", "false"), ("columnheader", "Worker", None)} <= set(parts)
+        page("Emulation.setDeviceMetricsOverride", width=360, height=700, deviceScaleFactor=1, mobile=False)
+        wait_until(lambda: page.run("[innerWidth, document.documentElement.scrollWidth]") == [360, 360], 30, f"{screen!r} to fit on a phone")
+        page("Emulation.clearDeviceMetricsOverride")
         if PICTURES and picture:
             page("Emulation.setDeviceMetricsOverride", width=picture[1], height=picture[2], deviceScaleFactor=1, mobile=False)
             page.run("new Promise(done => setTimeout(done, 9000))")               # until there are curves and inputs to see
