@@ -1,4 +1,4 @@
-"""The constants that docs/running.md sizes a cluster with: memory of a process, a pipeline and a device, processor time of an event, disk of a change."""
+"""The constants that docs/operating.md sizes a cluster with: memory of a process, a pipeline and a device, processor time of an event, disk of a change."""
 import json
 import pathlib
 import tempfile

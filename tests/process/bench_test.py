@@ -3,7 +3,7 @@ import shutil
 
 import pytest
 
-from bench import cluster, control, failover, sizing
+from bench import cluster, control, dashboard, failover, sizing
 
 
 def test_the_benchmark_of_failovers_runs(monkeypatch):
@@ -23,6 +23,13 @@ def test_the_benchmark_of_sizes_runs(monkeypatch):
     monkeypatch.setattr(sizing, "QUICK", (20, 1000, 1000, 5))
     rows = {row["name"]: row["value"] for row in sizing.run(quick=True)}
     assert rows["filter_us_per_event"] > 0 and rows["state_dir_bytes_per_event"] > rows["payload_bytes"] and rows["log_entries_for_events"] == 0
+
+
+def test_the_benchmark_of_the_dashboard_runs(monkeypatch):
+    monkeypatch.setattr(dashboard, "QUICK", (8, 1, 1))
+    monkeypatch.setattr(dashboard, "SCREENS", ["pipelines"])
+    rows = {row["name"]: row["value"] for row in dashboard.run(quick=True)}
+    assert rows["longest_task_ms.loss"] > 0 and rows["all_screens_unpacked_kib"] > 0
 
 
 @pytest.mark.skipif(not shutil.which("etcd") or not shutil.which("wrk"), reason="etcd-server and wrk are installed for benchmarks only: .ci/install bench")
