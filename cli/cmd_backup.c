@@ -149,6 +149,11 @@ static int save(struct client *client, char *const *arguments)
     return exit_code;
 }
 
+int cmd_restore(int argc, char **argv)
+{
+    return run_offline("restore", restore_rows, ARRAY_COUNT(restore_rows), argc, argv);
+}
+
 int cmd_backup(int argc, char **argv)
 {
     static const struct client_command saving = { .name = "backup save", .rows = save_rows, .rows_count = ARRAY_COUNT(save_rows), .arguments_count = 1,

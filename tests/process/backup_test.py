@@ -98,7 +98,7 @@ def test_workers_that_never_stopped_come_back_to_coordinators_that_were_restored
         source = Source(cluster.broker.port, list(pairs)).start(500)
         coordinator.kill()
         shutil.rmtree(coordinator.data_dir)
-        perun("backup", "restore", path, "--data-dir", coordinator.data_dir)
+        perun("restore", path, "--data-dir", coordinator.data_dir)
         coordinator.start()
         cluster.wait_workers_ready()
         wait_running(cluster)
