@@ -81,6 +81,19 @@ def schema(short):
     return {**{"type": kind for key, kind in kinds.items() if key in whole}, **whole}
 
 
+def or_null(whole):
+    return whole if "null" in whole.get("type", "") else {"anyOf": [whole, {"type": "null"}]}
+
+
+def as_read(whole):
+    """Of a request: null stands for what may be left out."""
+    if "items" in whole:
+        return {**whole, "items": as_read(whole["items"])}
+    if "properties" not in whole:
+        return whole
+    return {**whole, "properties": {key: as_read(one) if key in whole["required"] else or_null(as_read(one)) for key, one in whole["properties"].items()}}
+
+
 # ---- operations ----
 def parameters(place, names, shared):
     for name in names:
@@ -130,7 +143,8 @@ def operation(route, about, is_coordinator, shared):
             "parameters": [one for place, names in [("path", re.findall(r"\{(\w+)\}", route["path"])), ("query", query), ("header", headers)]
                            for one in parameters(place, names, shared["parameters"])]}
     if "request" in about:
-        made["requestBody"] = {"required": "ROUTE_BODY" in found, **content(about["request"])}
+        body, is_required = as_read(schema(about["request"])), "ROUTE_BODY" in found
+        made["requestBody"] = {"required": is_required, "content": {"application/json": {"schema": body if is_required else or_null(body)}}}
     codes = {code for trait in found for code in ABOUT["errors"].get(trait, [])} | set(about.get("errors", []))
     made["responses"] = {str(status): {"description": HTTPStatus(status).phrase, **content(kind)} for status, kind in about["answers"].items()}
     for status, refused in refusals(codes, made["responses"], shared["responses"]).items():

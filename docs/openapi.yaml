@@ -141,7 +141,9 @@ coordinator:
   explain: {summary: Says where the pipelines of a group would go, request: Spec, answers: {200: Plan}, errors: [invalid_spec, invalid_vpl]}
   trial:
     summary: "What a program would do with some events; nothing is published"
-    request: {properties: {source: string, against: [string, "null"], events: {items: {properties: {topic: string, payload: string}}}}, optional: [against]}
+    request:
+      properties: {source: string, against: string, events: {items: {properties: {topic: string, payload: string}, additionalProperties: true}}}
+      optional: [against]
     answers: {200: {properties: {after: Trial, before: [Trial, "null"]}}}
     errors: [pipeline_not_found, invalid_events]
 
@@ -453,7 +455,7 @@ schemas:
       finished_at: [Time, "null"]
 
   # ---- events ----
-  Event: {properties: {event_type: {type: string, minLength: 1}, fields: {type: object}}, optional: [fields]}
+  Event: {properties: {event_type: {type: string, minLength: 1}, fields: [object, "null"]}, optional: [fields]}
   FlatEvent: {properties: {event_type: string}, additionalProperties: true}
   Injected: {properties: {accepted: boolean, reason: string, output_events: {items: Event}}, optional: [reason]}
   HistoryEvent:
