@@ -156,7 +156,7 @@ coordinator:
   pipeline_trace:
     summary: What becomes of the inputs of a pipeline, and why
     answers: {200: Trace}
-    errors: [group_not_found, pipeline_not_found, routing_failed]
+    errors: [group_not_found, pipeline_not_found, worker_not_found, routing_failed]
   pipeline_checkpoint:
     summary: What a pipeline remembers now
     answers: {200: Checkpoint}

@@ -84,6 +84,12 @@ void api_pipeline_checkpoint(struct request *req)
     ask_worker(req, "checkpoint", TEXT("{}"));
 }
 
+static void on_rest(void *arg, const struct http_response *response)
+{
+    if (response->error == 0 && response->status == 404) request_fail(arg, 404, "pipeline_not_found", "No trace of this epoch has ended on that worker");
+    else on_worker_answer(arg, response);
+}
+
 /* What it explained between the last question and the move. */
 static void ask_former_worker(struct request *req, struct text worker_id, struct text_builder *verb)
 {
@@ -91,8 +97,8 @@ static void ask_former_worker(struct request *req, struct text worker_id, struct
     if (instance == NULL) return;
     const struct worker *worker = map_get(&backend_control(req->backend)->workers, worker_id);
     text_append_cstr(verb, "&ended=true");
-    if (worker == NULL || worker->address == NULL || worker_is_lost(worker)) request_fail(req, 502, "routing_failed", "That worker is not there any more");
-    else inject_call(req, worker, instance->pipeline_id, text_builder_cstr(verb), TEXT(""), on_worker_answer, req);
+    if (worker == NULL || worker->address == NULL || worker_is_lost(worker)) request_fail(req, 404, "worker_not_found", "ended_on names no worker that lives");
+    else inject_call(req, worker, instance->pipeline_id, text_builder_cstr(verb), TEXT(""), on_rest, req);
 }
 
 void api_pipeline_trace(struct request *req)

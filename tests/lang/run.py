@@ -132,7 +132,7 @@ def simulate(perun, path, cases, way):
         if match and int(match.group(1)) <= len(cases):
             lines, fates = caused[int(match.group(1)) - 1]
             lines += current
-            fates.append(match.group(2).split(": ")[0])              # behind it stands why
+            fates.append(match.group(2).split(": ")[0].replace("held", "passed"))      # as counters have it; behind it stands why
             current = []
         elif text.startswith("Events processed: "):
             break

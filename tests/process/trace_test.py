@@ -205,6 +205,9 @@ def test_what_cannot_be_traced_is_said(single):
         assert done.returncode == code and said in done.stderr, done
     answer = single.api().get("pipelines/g/p/trace?epoch=x")
     assert answer.status == 400 and answer.json["code"] == "invalid_parameter"
+    for worker, code in (("nobody", "worker_not_found"), ("w1", "pipeline_not_found")):
+        answer = single.api().get(f"pipelines/g/p/trace?epoch=1&after=0&ended_on={worker}")
+        assert (answer.status, answer.json["code"]) == (404, code)
     began = time.monotonic()
     done = perun(single, "trace", "g", "--for", "0.5")
     assert done.returncode == 0 and time.monotonic() - began >= 0.5 and "\n0 inputs in " in done.stdout and "\nnothing came: " in done.stdout

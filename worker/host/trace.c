@@ -8,7 +8,7 @@
 /* At most so many inputs a second, and a part of the thread's time: an input that costs much is followed by a long pause. */
 #define EVERY_NS 50000000u
 #define BURST_NS UINT64_C(1000000000)
-#define PAUSES 32u
+#define PAUSES 34u                       /* 3 % */
 #define PAYLOAD_BYTES_MAX 400u
 #define STATE_BYTES_MAX (1u << 20)       /* more takes too long to be copied between two inputs */
 
