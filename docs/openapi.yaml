@@ -256,7 +256,7 @@ worker:
   worker_api_pipeline_event: {summary: Gives an event to a pipeline, request: Event, answers: {200: Injected}, errors: [pipeline_not_found, not_ready]}
   worker_api_pipeline_events:
     summary: Gives many events to a pipeline
-    request: {properties: {events: {items: Event}}}
+    request: {properties: {events: {items: [Event, {description: "what is no event is left out, and not counted in `accepted`"}]}}}
     answers: {200: {properties: {accepted: integer, output_events: {items: FlatEvent}, processing_time_us: integer}}}
     errors: [pipeline_not_found, not_ready]
   worker_api_pipeline_checkpoint: {summary: What a pipeline remembers now, answers: {200: Checkpoint}, errors: [pipeline_not_found, not_ready]}

@@ -99,6 +99,8 @@ static void on_created(struct request *req, uint64_t index, int result)
 
 void api_connector_create(struct request *req)
 {
+    uint64_t wait_ms;                    /* nothing uses a new one, so there is nothing to wait for */
+    if (!api_query_wait(req, &wait_ms)) return;
     OWNED(connector_spec) spec = { 0 };
     if (req->key.subject != NULL) {
         req->state = request_copy(req, req->key.subject);
