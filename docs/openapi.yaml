@@ -29,6 +29,8 @@ parameters:
   after: {schema: Count, description: "`count` of the last answer"}
   consistency: {schema: {const: strong}, description: "the leader answers, after it has confirmed that it leads"}
   counters: {schema: boolean, description: also what pipelines have counted, each second}
+  ended: {schema: boolean, description: "the rest of `epoch`, which has ended here"}
+  ended_on: {schema: string, description: "`worker_id` of the last answer: the rest of `epoch`, which has ended there"}
   epoch: {schema: Count, description: "`epoch` of the last answer"}
   file: {schema: string, description: name of a file of the dashboard}
   for: {schema: Count, description: epoch of the worker that asks}
@@ -139,7 +141,9 @@ coordinator:
   explain: {summary: Says where the pipelines of a group would go, request: Spec, answers: {200: Plan}, errors: [invalid_spec, invalid_vpl]}
   trial:
     summary: "What a program would do with some events; nothing is published"
-    request: {properties: {source: string, against: [string, "null"], events: {items: {properties: {topic: string, payload: string}}}}, optional: [against]}
+    request:
+      properties: {source: string, against: string, events: {items: {properties: {topic: string, payload: string}, additionalProperties: true}}}
+      optional: [against]
     answers: {200: {properties: {after: Trial, before: [Trial, "null"]}}}
     errors: [pipeline_not_found, invalid_events]
 
@@ -152,7 +156,7 @@ coordinator:
   pipeline_trace:
     summary: What becomes of the inputs of a pipeline, and why
     answers: {200: Trace}
-    errors: [group_not_found, pipeline_not_found, routing_failed]
+    errors: [group_not_found, pipeline_not_found, worker_not_found, routing_failed]
   pipeline_checkpoint:
     summary: What a pipeline remembers now
     answers: {200: Checkpoint}
@@ -252,7 +256,7 @@ worker:
   worker_api_pipeline_event: {summary: Gives an event to a pipeline, request: Event, answers: {200: Injected}, errors: [pipeline_not_found, not_ready]}
   worker_api_pipeline_events:
     summary: Gives many events to a pipeline
-    request: {properties: {events: {items: Event}}}
+    request: {properties: {events: {items: [Event, {description: "what is no event is left out, and not counted in `accepted`"}]}}}
     answers: {200: {properties: {accepted: integer, output_events: {items: FlatEvent}, processing_time_us: integer}}}
     errors: [pipeline_not_found, not_ready]
   worker_api_pipeline_checkpoint: {summary: What a pipeline remembers now, answers: {200: Checkpoint}, errors: [pipeline_not_found, not_ready]}
@@ -451,7 +455,7 @@ schemas:
       finished_at: [Time, "null"]
 
   # ---- events ----
-  Event: {properties: {event_type: {type: string, minLength: 1}, fields: {type: object}}, optional: [fields]}
+  Event: {properties: {event_type: {type: string, minLength: 1}, fields: [object, "null"]}, optional: [fields]}
   FlatEvent: {properties: {event_type: string}, additionalProperties: true}
   Injected: {properties: {accepted: boolean, reason: string, output_events: {items: Event}}, optional: [reason]}
   HistoryEvent:
