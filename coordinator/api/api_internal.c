@@ -62,7 +62,8 @@ static void take_closed(struct request *req, uint32_t node)
 
 static bool is_allowed(enum command_kind kind)
 {
-    return kind == COMMAND_WORKER_JOINED || kind == COMMAND_REPORTED || kind == COMMAND_MEMBER_PUT;
+    bool is_of_session = kind == COMMAND_WORKER_JOINED || kind == COMMAND_WORKER_DRAINING;
+    return is_of_session || kind == COMMAND_REPORTED || kind == COMMAND_MEMBER_PUT;
 }
 
 static int propose_fact(struct request *req, const struct json *item, struct fact_result *result)

@@ -506,7 +506,8 @@ def test_events_that_wait_for_their_time_come_out_whatever_an_update_changes_aro
 
 
 def test_a_worker_that_is_asked_to_end_hands_over_what_it_remembers():
-    with Cluster(coordinators=1, workers=3) as cluster:
+    """Whichever coordinator it says that to."""
+    with Cluster(coordinators=3, workers=3) as cluster:
         deploy(cluster)
         results = Results(cluster.broker.port)
         source = Source(cluster.broker.port, ["in/0"]).start(RATE)
@@ -518,5 +519,6 @@ def test_a_worker_that_is_asked_to_end_hands_over_what_it_remembers():
             wait_elsewhere(cluster, worker.id)
             worker.start()
         wanted = finish(source, results)
+        assert [e["detail"]["reason"] for e in cluster.events_of("migration_completed")] == ["drain"] * 3
         assert differences(results.results, wanted) == []
         assert cluster.events_of("state_lost") == []
