@@ -98,9 +98,10 @@ def throughput(folder, name, make, qos, seconds):
              "gate": 0.5 if name == "perun" else None}]
 
 
-def latencies(load, hot_only):
+def latencies(load, counts):
+    """In us, of the events whose numbers count."""
     load.read()
-    return [(ns - load.sent_times[seq]) / 1000 for ns, seq in load.arrivals[0][len(load.arrivals[0]) // 4:] if not hot_only or load.is_hot(seq)]
+    return [(ns - load.sent_times[seq]) / 1000 for ns, seq in load.arrivals[0] if counts(seq)]
 
 
 def stock_broker(folder, name):
@@ -121,7 +122,7 @@ def latency(folder, seconds, rate=LATENCY_RATE, prefix="latency", make_broker=la
         load = Load(folder, broker.port, topics=1, into=into, out=out, name=f"load-{prefix}-{name}").start()
         load.rate(rate)
         load.wait_sent(int(rate * seconds), seconds * 3 + 10)
-        found[name] = latencies(load, True)
+        found[name] = latencies(load, lambda seq, load=load: seq >= rate * seconds / 4 and load.is_hot(seq))
         for process in (load, *processes, broker):
             process.stop()
         rows += [{"name": f"{prefix}.{name}_us.{label}", "value": quantile(found[name], q), "unit": "us", "n": len(found[name])}

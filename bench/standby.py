@@ -1,0 +1,206 @@
+"""What a hot standby gives and what it costs: how soon results come from elsewhere, added latency, processor time, the pause for a copy.
+
+Each event changes a running total, and every second one gives a result. All results of every part are counted."""
+import contextlib
+import json
+import os
+import time
+
+from bench.cluster import quantile
+from bench.relay import latencies
+from tests.drills.ledger import Load
+from tests.harness.cluster import Cluster
+from tests.harness.load import Source
+from tests.harness.process import wait_until
+
+FULL = {"kills": 300, "freezes": 300, "seconds": 4.0, "rounds": 5, "copies": 10, "state_mb": 100, "crowd": 1000, "crowds": 5}
+QUICK = {"kills": 30, "freezes": 10, "seconds": 1.5, "rounds": 3, "copies": 3, "state_mb": 100, "crowd": 1000, "crowds": 2}
+RATE, LATENCY_RATE, CPU_RATE = 2000, 5000, 10000
+PAD_BYTES = 100000
+HANG_S = 120
+TOTAL = ('stream Out = SensorReading.from(mq, topic: "in/0").emit(seq, temperature, total: (prev(total) ?? 0) + seq)'
+         '.where(temperature > 50.0).to(mq, topic: "out/{number}")\n')
+HELD = 'stream Held = Big.from(mq, topic: "big").window(100000).select(size: len(pad)).to(mq, topic: "never")\n'
+
+
+def row(name, value, unit, n, gate=None):
+    return {"name": name, "value": value, "unit": unit, "n": n, "gate": gate}
+
+
+def quantiles(name, values, unit, **gates):
+    return [row(f"{name}.{label}", quantile(values, q), unit, len(values), gates.get(label)) for label, q in (("p50", 0.5), ("p99", 0.99))]
+
+
+def cpu_seconds(worker):
+    """Of all its threads, to the nanosecond."""
+    tasks = f"/proc/{worker.process.pid}/task"
+    return sum(int(open(f"{tasks}/{task}/schedstat", encoding="ascii").read().split()[0]) for task in os.listdir(tasks)) / 1e9
+
+
+class Bench:
+    """A cluster, pipelines that remember, and the meter."""
+
+    def __init__(self, cluster, sources, **fields):
+        self.cluster = cluster
+        cluster.add_mqtt_connector()
+        pipelines = [{"name": f"p{number}", "source": source, **fields} for number, source in enumerate(sources)]
+        answer = cluster.api().post("pipeline-groups", {"name": "g", "pipelines": pipelines})
+        assert answer.status == 201, answer
+        self.wait_whole()
+        self.load = Load(cluster.folder, cluster.broker.port, topics=len(sources)).start()
+
+    def placements(self):
+        return self.cluster.api().get("pipeline-groups/g").json["placements"]
+
+    def wait_whole(self, is_followed=None):
+        """All run, each with a standby in sync if there is a second worker."""
+        living = {worker.id for worker in self.cluster.workers if worker.process.is_alive() and not worker.process.is_frozen}
+        is_followed = len(living) > 1 if is_followed is None else is_followed
+
+        def is_whole(placement):
+            standby = placement["standby"] or {}
+            has_standby = standby.get("in_sync") and standby["worker_id"] in living
+            return placement["status"].lower() == "running" and placement["worker_id"] in living and (has_standby or not is_followed)
+
+        def all_of_them():
+            placements = self.placements()
+            return all(map(is_whole, placements)) and placements
+        self.cluster.wait_workers_ready(HANG_S)
+        return wait_until(all_of_them, HANG_S, "all pipelines to run, with their standbys", every=0.05)
+
+    def pair(self):
+        placement = self.wait_whole()[0]
+        return self.cluster.worker(placement["worker_id"]), self.cluster.worker(placement["standby"]["worker_id"])
+
+    def results_after_ms(self, moment):
+        """From the fault until the first result of an event that was sent when the fault had bitten."""
+        return (self.load.wait_after([0], time.monotonic_ns())[0] - moment) / 1e6
+
+    def counts(self, name):
+        result = self.load.finish()
+        lost = sum(placement["states_lost"] for placement in self.placements())
+        return [row(f"{name}.results_lost", len(result["lost"]), "events", result["expected"], 0), row(f"{name}.states_lost", lost, "", 1, 0)]
+
+
+@contextlib.contextmanager
+def running(sources, workers, is_patient=True, worker_flags=(), **fields):
+    with Cluster(coordinators=3, workers=workers, is_patient=is_patient, worker_flags=worker_flags) as cluster:
+        bench = Bench(cluster, sources, **fields)
+        try:
+            yield bench
+        finally:
+            bench.load.stop()
+
+
+def faults(sizes):
+    """Ports stay open for a moment after a kill: the moment that counts is the one before the signal."""
+    found = {}
+    with running([TOTAL.format(number=0)], 3, is_patient=False) as bench:
+        bench.load.rate(RATE)
+        for name, role, count in (("kill_primary", 0, "kills"), ("kill_standby", 1, "kills"), ("freeze_primary", 0, "freezes"), ("freeze_standby", 1, "freezes")):
+            for _ in range(sizes[count]):
+                bench.load.wait_some(0.05)
+                victim, moment = bench.pair()[role], time.monotonic_ns()
+                (victim.process.kill if count == "kills" else victim.process.freeze)()
+                found.setdefault(name, []).append(bench.results_after_ms(moment))
+                victim.process.kill()
+                victim.process.is_frozen = False
+                bench.wait_whole()
+                victim.start()
+        counts = bench.counts("faults")
+    gates = {"kill_primary": {"p50": 5, "p99": 25}, "kill_standby": {"p99": 10}, "freeze_primary": {"p99": 300}, "freeze_standby": {"p99": 300}}
+    return [one for name, values in found.items() for one in quantiles(f"{name}.results_after_ms", values, "ms", **gates[name])] + counts
+
+
+def steady(bench, rate, seconds):
+    """Latencies in us, and processor time of the workers for an event in us."""
+    load, workers = bench.load, [worker for worker in bench.cluster.workers if worker.process.is_alive()]
+    load.rate(RATE).wait_after([0], time.monotonic_ns())             # nothing waits any more of what was before
+    load.rate(rate).wait_some(0.2)
+    first, cpu = len(load.read().sent_times), sum(map(cpu_seconds, workers))
+    time.sleep(seconds)                  # reading the ledger meanwhile would take a processor from those that are measured
+    cpu, last = sum(map(cpu_seconds, workers)) - cpu, len(load.read().sent_times)
+    load.rate(0)
+    return latencies(load, lambda seq: first <= seq < last), cpu / (last - first) * 1e6
+
+
+def costs(sizes):
+    """In turns, alone and with a standby: other load disturbs both alike."""
+    latency, cpu = {"alone": [], "followed": []}, {"alone": [], "followed": []}
+    with running([TOTAL.format(number=0)], 2) as bench:
+        for _ in range(sizes["rounds"]):
+            standby = bench.pair()[1]
+            for name in ("followed", "alone"):
+                latency[name] += steady(bench, LATENCY_RATE, sizes["seconds"])[0]
+                cpu[name].append(steady(bench, CPU_RATE, sizes["seconds"])[1])
+                standby.process.stop()
+                wait_until(lambda: bench.placements()[0]["standby"]["worker_id"] is None, HANG_S, "nobody to follow it")
+            standby.start()
+        rows = bench.counts("costs")
+    rows += [one for name, values in latency.items() for one in quantiles(f"latency.{name}_us", values, "us")]
+    for label, q, gate in (("p50", 0.5, 50), ("p99", 0.99, 500)):
+        rows.append(row(f"latency.added_us.{label}", quantile(latency["followed"], q) - quantile(latency["alone"], q), "us", len(latency["followed"]), gate))
+    rows += [row(f"cpu.{name}_us_per_event", quantile(values, 0.5), "us", len(values)) for name, values in cpu.items()]
+    return rows + [row("cpu.both_to_alone", quantile([a / b for a, b in zip(cpu["followed"], cpu["alone"])], 0.5), "", sizes["rounds"], 2)]
+
+
+def copies(sizes):
+    """The longest that a result waits, from the start of a new standby until it has everything."""
+    pauses, took, count = [], [], sizes["state_mb"] * 1000000 // PAD_BYTES
+    with running([TOTAL.format(number=0) + HELD], 2, is_patient=False) as bench:
+        source = Source(bench.cluster.broker.port, [])
+        for _ in range(count):
+            source.client.publish("big", json.dumps({"event_type": "Big", "pad": "x" * PAD_BYTES}), qos=1).wait_for_publish(HANG_S)
+        source.close()
+        wait_until(lambda: any(o["stream"] == "Held" and o["state_bytes"] >= count * PAD_BYTES for o in bench.cluster.api().get("pipelines/g/p0").json["operators"] or []),
+                   HANG_S, "all to be held")
+        bench.load.rate(RATE)
+        for _ in range(sizes["copies"]):
+            standby = bench.pair()[1]
+            standby.kill()
+            bench.load.wait_some(0.2)
+            begin = time.monotonic_ns()
+            standby.start()
+            bench.wait_whole()
+            end, sent = time.monotonic_ns(), bench.load.sent_times
+            bench.load.wait_after([0], end)
+            pauses.append(max(latencies(bench.load, lambda seq: begin <= sent[seq] < end)) / 1000)
+            took.append((end - begin) / 1e6)
+        counts = bench.counts("copy")
+    name = f"copy_{sizes['state_mb']}_mb"
+    return quantiles(f"{name}.pause_ms", pauses, "ms", p50=5) + quantiles(f"{name}.in_sync_after_ms", took, "ms") + counts
+
+
+def crowd(sizes):
+    """All pipelines are on one worker and read one topic. One event follows its death at once: when does each have its result?"""
+    count, found, in_sync = sizes["crowd"], [], []
+    with running([TOTAL.format(number=number) for number in range(count)], 2, worker_flags=["--max-pipelines", 2 * count], worker_affinity="w1") as bench:
+        source = Source(bench.cluster.broker.port, [])
+
+        def results(seq):
+            source.client.publish("in/0", json.dumps({"event_type": "SensorReading", "seq": seq, "temperature": 75.5}), qos=1)
+
+            def came():
+                firsts = [next((ns for ns, of in arrivals if of == seq), None) for arrivals in bench.load.read().arrivals]
+                return None not in firsts and firsts
+            return wait_until(came, HANG_S, "a result of each pipeline", every=0.25)
+        for number in range(sizes["crowds"]):
+            results(2 * number)
+            victim, moment = bench.pair()[0], time.monotonic_ns()
+            victim.kill()
+            found += [(ns - moment) / 1e6 for ns in results(2 * number + 1)]
+            moment = time.monotonic()
+            victim.start()
+            lost = sum(placement["states_lost"] for placement in bench.wait_whole())
+            in_sync.append((time.monotonic() - moment) * 1000)
+        source.close()
+    name = f"crowd_{count}"
+    return quantiles(f"{name}.results_after_ms", found, "ms", p99=100) + quantiles(f"{name}.in_sync_after_ms", in_sync, "ms") + [row(f"{name}.states_lost", lost, "", count, 0)]
+
+
+def run(quick):
+    rows = []
+    for part in (faults, costs, copies, crowd):
+        print(f"  {part.__name__}", flush=True)
+        rows += part(QUICK if quick else FULL)
+    return rows
