@@ -295,11 +295,18 @@ static uint64_t seconds_ms(double seconds)
     return (uint64_t)(seconds * 1000 + 0.5);
 }
 
+/* 7.5 intervals before a worker is given up, so who asks for patience gets it here, too; but two signs of life must be missing. */
+static uint32_t suspicion_ms(const struct coordinator_options *o)
+{
+    uint64_t half_intervals = o->ping_misses > 10 ? 2 * o->ping_misses - 15 : 5;
+    return (uint32_t)(o->ping_interval_ms * half_intervals / 2);
+}
+
 static void open_liveness(struct node *node)
 {
     const struct coordinator_options *o = node->config.options;
     liveness_init(&node->liveness, &(struct liveness_options){
-        .self = node->config.id, .silence_ms = (uint32_t)(o->ping_interval_ms * o->ping_misses),
+        .self = node->config.id, .silence_ms = (uint32_t)(o->ping_interval_ms * o->ping_misses), .suspicion_ms = suspicion_ms(o),
         .heartbeat_timeout_ms = (uint32_t)seconds_ms(o->heartbeat_timeout), .grace_ms = (uint32_t)seconds_ms(o->reconnect_grace),
         .node_silence_ms = 3 * GOSSIP_INTERVAL_MS });
 }

@@ -62,7 +62,7 @@ static void take_closed(struct request *req, uint32_t node)
 
 static bool is_allowed(enum command_kind kind)
 {
-    bool is_of_session = kind == COMMAND_WORKER_JOINED || kind == COMMAND_WORKER_DRAINING;
+    bool is_of_session = kind == COMMAND_WORKER_JOINED || kind == COMMAND_WORKER_SILENT || kind == COMMAND_WORKER_DRAINING;
     return is_of_session || kind == COMMAND_REPORTED || kind == COMMAND_MEMBER_PUT;
 }
 

@@ -332,6 +332,16 @@ int apply_worker_lost(struct change *change, const struct command_worker_lost *c
     return 0;
 }
 
+int apply_worker_silent(struct change *change, const struct command_worker_silent *cmd)
+{
+    struct worker *worker = control_worker(change->c, cmd->id);
+    if (worker == NULL) return ERR_NOT_FOUND;
+    if (worker_is_lost(worker) || worker->session != cmd->session || !worker_is_half_of_a_pair(worker)) return ERR_STALE;
+    tell(change, HISTORY_WORKER_SILENT, worker, "what lives twice goes on without it");
+    standby_leave_out(change, worker, cmd->seed);
+    return 0;
+}
+
 int apply_worker_settled(struct change *change, const struct command_worker_settled *cmd)
 {
     struct worker *worker = control_worker(change->c, cmd->id);

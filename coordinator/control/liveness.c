@@ -144,9 +144,20 @@ void liveness_look(struct liveness *l, uint64_t now_ms)
     l->look_began_ms = now_ms;
 }
 
+static uint64_t read_until_ms(const struct liveness *l, uint64_t now_ms)
+{
+    return l->looked_ms != 0 && l->looked_ms < now_ms ? l->looked_ms : now_ms;
+}
+
+bool liveness_own_is_suspect(const struct liveness *l, uint64_t session, uint64_t now_ms)
+{
+    const struct liveness_session *s = find(l, session);
+    return s != NULL && l->options.suspicion_ms != 0 && is_over(read_until_ms(l, now_ms), s->heard_ms, l->options.suspicion_ms);
+}
+
 static enum worker_reason overdue(const struct liveness *l, const struct liveness_session *s, uint64_t now_ms)
 {
-    if (l->looked_ms != 0 && l->looked_ms < now_ms) now_ms = l->looked_ms;
+    now_ms = read_until_ms(l, now_ms);
     if (s->transport == TRANSPORT_WS && is_over(now_ms, s->heard_ms, l->options.silence_ms)) return WORKER_REASON_PONG_TIMEOUT;
     return is_over(now_ms, s->heartbeat_ms, l->options.heartbeat_timeout_ms) ? WORKER_REASON_HEARTBEAT_TIMEOUT : WORKER_REASON_NONE;
 }

@@ -11,6 +11,7 @@
 struct liveness_options {
     uint32_t self;                     /* own node id */
     uint32_t silence_ms;               /* ping interval x misses: a WebSocket that silent is half-open */
+    uint32_t suspicion_ms;             /* less than that: what lives twice goes on without its worker. 0: never */
     uint32_t heartbeat_timeout_ms;     /* without a Heartbeat; for REST workers also the grace */
     uint32_t grace_ms;                 /* --reconnect-grace */
     uint32_t node_silence_ms;          /* without gossip: that coordinator is gone (3 intervals) */
@@ -73,6 +74,7 @@ uint32_t liveness_held(const struct liveness *l);                  /* own sessio
 /* The sockets are looked at again and again; call it once per turn. Silence is judged as of the turn before: if this process itself stood
  * still, what came meanwhile is read first, and nobody is lost for it. */
 void liveness_look(struct liveness *l, uint64_t now_ms);
+bool liveness_own_is_suspect(const struct liveness *l, uint64_t session, uint64_t now_ms);
 /* Own session that is silent for too long by now: the cause to close it with, or WORKER_REASON_NONE. */
 enum worker_reason liveness_own_overdue(const struct liveness *l, uint64_t session, uint64_t now_ms);
 

@@ -91,6 +91,8 @@ bool standby_switch(struct change *change, struct instance *instance, struct wor
 bool standby_stays(const struct change *change, const struct instance *instance, const struct worker *target, enum move_reason reason);
 /* The standby, which is in sync, runs the instance from now on. For who knows that nobody else does; all others ask standby_take_over. */
 void standby_step_in(struct change *change, struct instance *instance, const char *migration_id);
+/* Of each pair that the worker is in, the other half goes on. */
+void standby_leave_out(struct change *change, struct worker *worker, uint64_t seed);
 /* What the standby's worker says, and what the current one says about it. */
 void standby_reported(struct change *change, struct instance *instance, const struct command_report *report);
 void standby_told(struct change *change, struct instance *instance, const struct worker *worker, const struct command_report *report);
@@ -164,6 +166,7 @@ void connector_free(struct connector *connector);
 int apply_worker_joined(struct change *change, const struct command_worker_joined *cmd);
 int apply_worker_lost(struct change *change, const struct command_worker_lost *cmd);
 int apply_worker_settled(struct change *change, const struct command_worker_settled *cmd);
+int apply_worker_silent(struct change *change, const struct command_worker_silent *cmd);
 int apply_worker_stable(struct change *change, const struct command_worker_stable *cmd);
 int apply_placement_released(struct change *change, const struct command_placement_released *cmd);
 int apply_worker_dead(struct change *change, const struct command_worker_dead *cmd);

@@ -6,6 +6,7 @@
  * nobody will look for anything there. What else is assigned ends it, but for a planned move to a third worker: until the source has stopped the standby
  * is next if that dies, and after that if the target says that it did not get what the source had. */
 #include "common/base/mem.h"
+#include "common/base/rng.h"
 #include "coordinator/control/machine.h"
 
 #define STEADY_MS 10000u               /* one that was in sync for so long has not failed in a row */
@@ -152,6 +153,40 @@ bool standby_switch(struct change *change, struct instance *instance, struct wor
     release(change, instance);
     instance_switch(change, instance, target, epoch, reason, migration_id);
     return true;
+}
+
+/* ---- a silent worker: a suspicion is enough, for a wrong one costs a switch or a copy, and no state ---- */
+
+static bool may_leave_source(const struct instance *instance)
+{
+    return instance->standby.is_in_sync && runs_undisturbed(instance);
+}
+
+bool worker_is_half_of_a_pair(const struct worker *worker)
+{
+    LIST_EACH(node, &worker->assigned)
+        if (may_leave_source(container_of(node, struct instance, current.node))) return true;
+    LIST_EACH(node, &worker->standbys)
+        if (runs_undisturbed(container_of(node, struct instance, standby.node))) return true;
+    return false;
+}
+
+void standby_leave_out(struct change *change, struct worker *worker, uint64_t seed)
+{
+    struct rng ids;
+    rng_init(&ids, seed);
+    LIST_EACH(node, &worker->standbys) {
+        struct instance *instance = container_of(node, struct instance, standby.node);
+        if (runs_undisturbed(instance)) standby_end(change, instance, "its worker was silent", true);
+    }
+    LIST_EACH(node, &worker->assigned) {
+        struct instance *instance = container_of(node, struct instance, current.node);
+        char migration_id[RNG_UUID_BYTES];
+        if (!may_leave_source(instance)) continue;
+        rng_uuid(&ids, migration_id);
+        standby_step_in(change, instance, migration_id);
+        mem_replace(&instance->standby.failed_worker, worker->id);
+    }
 }
 
 /* ---- what is said about it ---- */

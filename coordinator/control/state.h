@@ -266,13 +266,14 @@ struct history_event {
 
 /* Of commands and snapshots, as this version writes and reads them: one more for each command, value or field that an older one would not
  * understand. A group uses only what all its members know (control.format); who meets something newer stops instead of skipping it. */
-#define CONTROL_FORMAT 6u
+#define CONTROL_FORMAT 7u
 #define CONTROL_FORMAT_FORMER 3u       /* what ran before an update goes along (instance_former) */
 #define CONTROL_FORMAT_PUT 4u          /* a connector that was deleted meanwhile is not created by changing it */
 #define CONTROL_FORMAT_RETRY 4u        /* what ran before an update is tried again at once when its worker refuses it */
 #define CONTROL_FORMAT_SPARES 4u       /* members that do not vote until they are promoted */
 #define CONTROL_FORMAT_STANDBY 5u      /* a second worker follows what remembers something */
 #define CONTROL_FORMAT_GUARD 6u        /* and goes on with that while the pipeline moves to a third one */
+#define CONTROL_FORMAT_SILENT 7u       /* what lives twice does not wait until a silent worker is given up */
 
 struct member {
     uint32_t node_id;
@@ -412,6 +413,8 @@ bool standby_has_ended(enum run_state state);
 bool instance_target_lacks_state(const struct instance *instance, enum run_state state, const char *error);
 /* The same for what the worker that runs the instance says about its standby. */
 bool instance_lacks_standby_news(const struct instance *instance, const struct worker *worker, uint64_t epoch, uint64_t standby, uint64_t standby_lost);
+/* It runs what has a standby in sync, or is a standby itself, of something that does not move or change: COMMAND_WORKER_SILENT would do something. */
+bool worker_is_half_of_a_pair(const struct worker *worker);
 /* So it gets a standby. */
 bool instance_can_remember(const struct instance *instance);
 /* The worker that has what it remembers on its disk, there or not; NULL: none has. Who else runs it begins anew, unless a standby is in sync. */

@@ -39,6 +39,7 @@ struct ws_session {
     bool is_join_whole;                /* what was proposed last is all of it; */
     bool awaits_format;                /* and some member does not know the rest yet */
     uint64_t join_retry_ms;            /* not before */
+    bool is_suspect;                   /* the leader was told of this silence */
     struct push push;
 };
 
@@ -418,6 +419,23 @@ void ws_hub_wake(struct ws_hub *hub)
 }
 
 /* ---- silence ---- */
+static void on_proposed(void *arg, int status, int result) { (void)arg, (void)status, (void)result; }
+
+/* Once: if that is lost, the worker is given up a little later. */
+static void session_suspect(struct ws_session *s, uint64_t now)
+{
+    const struct control *control = backend_control(s->hub->backend);
+    bool was_suspect = s->is_suspect;
+    s->is_suspect = s->phase == WS_JOINED && liveness_own_is_suspect(liveness_of(s->hub), s->session, now);
+    if (!s->is_suspect || was_suspect || control->format < CONTROL_FORMAT_SILENT) return;
+    const struct worker *worker = control_worker(control, s->worker_id);
+    if (worker == NULL || !worker_is_half_of_a_pair(worker)) return;
+    struct command *command = command_new(COMMAND_WORKER_SILENT, clock_wall_ms(), s->hub->backend->node_id);
+    command->worker_silent = (struct command_worker_silent){ .id = command_text(command, text_of(s->worker_id)), .session = s->session,
+                                                             .seed = ws_hub_mint_session(s->hub) };
+    leader_rpc_propose(s->hub->leader_rpc, command, on_proposed, s);
+}
+
 static void session_check(struct ws_session *s, uint64_t now)
 {
     if (s->phase == WS_ENDED) return;
@@ -437,6 +455,7 @@ static void session_check(struct ws_session *s, uint64_t now)
         session_end(s, WS_CLOSE_GOING_AWAY, cause, "Nothing was heard for too long");
         return;
     }
+    session_suspect(s, now);
     if (now - s->sent_ms >= s->hub->ping_interval_ms) session_send(s, &(struct ws_frame){ .kind = WS_FRAME_PING });
 }
 
@@ -497,13 +516,12 @@ static void on_first_frame(struct ws_session *s, struct ws_frame *frame)
 }
 
 /* Its process was asked to end: it waits a while for others to take over. The next process of that name is not drained. */
-static void on_drained(void *arg, int status, int result) { (void)arg, (void)status, (void)result; }
 static void drain(struct ws_session *s)
 {
     struct command *command = command_new(COMMAND_WORKER_DRAINING, clock_wall_ms(), s->hub->backend->node_id);
     command->worker_draining.id = command_text(command, text_of(s->worker_id));
     command->worker_draining.reason = WORKER_REASON_DRAIN;
-    leader_rpc_propose(s->hub->leader_rpc, command, on_drained, s);
+    leader_rpc_propose(s->hub->leader_rpc, command, on_proposed, s);
 }
 
 static void on_frame(struct ws_session *s, struct ws_frame *frame)

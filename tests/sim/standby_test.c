@@ -39,6 +39,29 @@ TEST(a_killed_worker_is_followed_by_its_standby)
     cluster_free(cluster);
 }
 
+static bool runs_on_w2(void *arg)
+{
+    const struct cluster *cluster = arg;
+    return strcmp(cluster->pipelines[0].holder, "w2") == 0;
+}
+
+/* At whatever moment between two signs of life it stops. */
+TEST(a_frozen_worker_is_followed_by_its_standby_within_300_ms)
+{
+    for (uint64_t seed = 1; seed <= 20; seed++) {
+        struct cluster *cluster = started(2, 1, seed);
+        CHECK(sim_run_until(cluster->sim, cluster_is_safe, cluster, 5000));
+        sim_run_ms(cluster->sim, seed * 7);
+        sim_hang(cluster->sim, "w1");
+        CHECK(sim_run_until(cluster->sim, runs_on_w2, cluster, 300));
+        cluster_repair(cluster);
+        CHECK(sim_run_until(cluster->sim, cluster_is_safe, cluster, 5000));
+        CHECK_INT(control_worker(cluster_state(cluster), "w1")->lost_at_ms, 0);          /* a wrong suspicion: it cost a switch */
+        CHECK_INT(states_lost(cluster), 0);
+        cluster_free(cluster);
+    }
+}
+
 TEST(two_workers_killed_at_once_are_a_loss_that_is_told)
 {
     struct cluster *cluster = started(3, 1, 43);

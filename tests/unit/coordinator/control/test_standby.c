@@ -579,3 +579,33 @@ TEST(who_comes_back_before_the_loss_of_the_next_one_is_noted_does_not_get_it)
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w2@3");
     end(&w);
 }
+
+TEST(a_silent_worker_leaves_to_its_standby_what_lives_twice_and_keeps_the_rest)
+{
+    struct world w;
+    begin(&w);
+    CHECK_INT(world_run(&w), 1);
+    CHECK_INT(world_silent(&w, "w1"), ERR_STALE);                /* the copy is not whole: it would begin anew */
+    CHECK_INT(world_says(&w, "p0", 2, 0), 0);
+    CHECK_INT(world_silent(&w, "w3"), ERR_STALE);
+    CHECK_INT(world_silent(&w, "w1"), 0);
+    CHECK_STR(world_events(&w), "worker_silent migration_started");
+    CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
+    CHECK(worker_takes_work(control_worker(w.control, "w1")));
+    CHECK_INT(instance_desired_epoch(world_instance(&w, "p0"), control_worker(w.control, "w1")), 0);
+    CHECK_INT(world_remembers(&w, "w2", world_instance(&w, "p0"), 2, 0, 0), 0);
+    CHECK_INT(world_run(&w), 1);
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w2@2~w3@3");
+    end(&w);
+}
+
+TEST(a_silent_standby_is_none_any_more)
+{
+    struct world w;
+    begin_in_sync(&w);
+    CHECK_INT(world_silent(&w, "w2"), 0);
+    CHECK_STR(world_events(&w), "worker_silent standby_failed");
+    CHECK_INT(world_run(&w), 1);
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1~w3@3");
+    end(&w);
+}

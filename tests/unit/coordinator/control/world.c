@@ -177,6 +177,15 @@ int world_lose(struct world *w, const char *id)
     return world_apply(w, cmd);
 }
 
+int world_silent(struct world *w, const char *id)
+{
+    const struct worker *worker = control_worker(w->control, id);
+    struct command *cmd = world_command(w, COMMAND_WORKER_SILENT);
+    cmd->worker_silent = (struct command_worker_silent){ .id = command_text(cmd, text_of(id)), .session = worker == NULL ? 0 : worker->session,
+                                                         .seed = w->index };
+    return world_apply(w, cmd);
+}
+
 int world_drain(struct world *w, const char *id, enum worker_reason reason, uint64_t deadline_ms)
 {
     struct command *cmd = world_command(w, COMMAND_WORKER_DRAINING);

@@ -48,6 +48,7 @@ int world_join_with(struct world *w, const char *id, uint64_t incarnation, uint3
 /* Its newest session closes: liveness knows, nothing is applied yet. */
 void world_close(struct world *w, const char *id);
 int world_lose(struct world *w, const char *id);                       /* WORKER_LOST without moves */
+int world_silent(struct world *w, const char *id);
 int world_drain(struct world *w, const char *id, enum worker_reason reason, uint64_t deadline_ms);
 
 int world_connector(struct world *w, const char *name, const char *host);
