@@ -1,5 +1,6 @@
 """Standbys (docs/adr/0013) from the workers' side: two real workers and a real broker, under coordinators that a test scripts."""
 import json
+import pathlib
 import uuid
 
 import pytest
@@ -9,7 +10,8 @@ from tests.harness.broker import Bridge
 from tests.harness.cluster import PATIENT, Broker, binary
 from tests.harness.http import Api
 from tests.harness.load import Sink
-from tests.harness.process import Process, free_port, wait_until
+from tests.harness.process import Process, free_port, on_small_disk, wait_until
+from tests.process.tls_test import authority
 
 PROGRAM = """stream Fives = Reading.from(mq, topic: "in/#")
     .window(5)
@@ -23,12 +25,12 @@ class Managed:
     """A worker, and the coordinator that it alone listens to."""
     program = PROGRAM
 
-    def __init__(self, folder, name):
+    def __init__(self, folder, name, flags=(), prefix=()):
         self.boss = ScriptedCoordinator()
-        port = free_port()
+        self.port = port = free_port()
         self.url = f"http://127.0.0.1:{port}"
-        self.process = Process(name, [binary(), "server", "--port", port, "--worker-id", name, "--workdir", folder, "--coordinator", self.boss.url,
-                                      "--ping-interval-ms", "100", *PATIENT], folder)
+        self.process = Process(name, [*prefix, binary(), "server", "--port", port, "--worker-id", name, "--workdir", folder, "--coordinator", self.boss.url,
+                                      "--ping-interval-ms", "100", *PATIENT, *flags], folder)
         self.process.start()
         self.boss.wait("Identify")
         self.index = 1
@@ -84,12 +86,16 @@ def world(tmp_path):
     broker.stop()
 
 
-def follow(pipeline, broker, runs, follows, epoch):
-    """`follows` becomes the standby of what `runs` at `epoch`."""
+def name_standby(pipeline, broker, runs, follows, epoch, url=None):
     follows.assign(pipeline, epoch + 1, broker, hold=True, follow=True)
     follows.boss.wait("Report", pipeline_id=pipeline, epoch=epoch + 1, state="prepared")
-    url = f"{follows.url}/api/v1/pipelines/{pipeline}/standby?epoch={epoch}&for={epoch + 1}"
+    url = f"{url or follows.url}/api/v1/pipelines/{pipeline}/standby?epoch={epoch}&for={epoch + 1}"
     runs.assign(pipeline, epoch, broker, standby={"epoch": epoch + 1, "url": url})
+
+
+def follow(pipeline, broker, runs, follows, epoch, url=None):
+    """`follows` becomes the standby of what `runs` at `epoch`; it is reached at `url`, if that is another one than its own."""
+    name_standby(pipeline, broker, runs, follows, epoch, url)
     runs.boss.wait("Report", pipeline_id=pipeline, epoch=epoch, standby=epoch + 1)
 
 
@@ -210,3 +216,148 @@ def test_what_was_injected_is_answered_when_the_standby_has_it(world):
     line.sent = 7
     line.publish(BATCH - 7)
     line.check()
+
+
+def series(worker, name):
+    lines = Api(worker.url).get("/metrics").body.decode().splitlines()
+    return [float(line.rsplit(" ", 1)[1]) for line in lines if line.startswith(f"perun_pipeline_{name}{{")]
+
+
+def test_what_lives_twice_shows_in_the_metrics(world):
+    broker, (one, two), line = world
+    pipeline = running_pair(broker, (one, two))
+    line.publish(BATCH + 3)
+    line.check()
+    wait_until(lambda: series(one, "state_bytes")[0] > 0, 20, "an open window")
+    assert series(one, "standby_in_sync") == [1] and series(one, "state_lost_total") == series(one, "state_diverged_total") == [0]
+    assert series(one, "standby_ack_seconds_count")[0] > 0 and series(one, "log_bytes_total")[0] > BATCH * len('{"seq": 1}')
+    two.process.kill()
+    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
+    assert series(one, "standby_in_sync") == [0]
+
+
+def test_the_link_is_encrypted_if_the_api_of_the_standby_is(world, tmp_path):
+    broker, workers, line = world
+    authority(tmp_path)
+    one = Managed(tmp_path, "w-3", ["--tls-ca-cert", tmp_path / "ca.crt"])
+    two = Managed(tmp_path, "w-4", ["--tls-cert", tmp_path / "server.crt", "--tls-key", tmp_path / "server.key"])
+    workers += [one, two]
+    pipeline = str(uuid.uuid4())
+    one.run(pipeline, 1, broker)
+    follow(pipeline, broker, one, two, 1, f"https://127.0.0.1:{two.port}")
+    line.publish(BATCH + 3)
+    line.check()
+    one.process.kill()
+    two.run(pipeline, 2, broker)
+    line.publish(BATCH - 3)
+    line.check()
+
+
+def test_a_large_state_is_on_the_disk_of_the_standby_before_that_answers(world, tmp_path):
+    """It is read and written by another thread."""
+    broker, workers, line = world
+    one, two = workers[0], Managed(tmp_path, "w-3", ["--state-dir", tmp_path / "state"])
+    workers.append(two)
+    one.program = two.program = PROGRAM + 'stream Held = Big.from(mq, topic: "big").window(1000).select(size: len(pad)).to(mq, topic: "never")\n'
+    pipeline = str(uuid.uuid4())
+    one.run(pipeline, 1, broker)
+    for _ in range(30):
+        line.client.publish("big", json.dumps({"event_type": "Big", "pad": "x" * 100000}), qos=1)
+    line.publish(BATCH + 3)
+    line.check()
+    follow(pipeline, broker, one, two, 1)
+    assert (tmp_path / "state" / f"{pipeline}.journal").stat().st_size > 30 * 100000
+    line.publish()
+    line.check()
+    for worker in (one, two):
+        worker.process.kill()
+    three = Managed(tmp_path, "w-3", ["--state-dir", tmp_path / "state"])
+    workers.append(three)
+    three.program = two.program
+    three.assign(pipeline, 3, broker, origin={"epoch": 2, "has_state": True})
+    line.publish(BATCH - 3)
+    line.check()
+
+
+# ---- bad input ---------------------------------------------------------------------------------------------------------------
+@pytest.fixture
+def tampered(world):
+    """A pipeline that runs, and a way to its standby on which bytes can be changed."""
+    broker, (one, two), _ = world
+    link, pipeline = Bridge(two.port).open(), str(uuid.uuid4())
+    one.run(pipeline, 1, broker)
+    yield pipeline, link, f"http://127.0.0.1:{link.port}"
+    link.cut()
+
+
+def test_a_standby_of_another_version_is_none_and_the_pipeline_goes_on(world, tampered):
+    (broker, (one, two), line), (pipeline, link, url) = world, tampered
+    link.forth = lambda data: data.replace(b"perun-standby-", b"perun-standby-0")
+    name_standby(pipeline, broker, one, two, 1, url)
+    said = one.process.wait_line(" standby_refused ")
+    assert "give all workers one version" in said and "the workers are of different versions" in said
+    line.publish()
+    line.check()
+    assert series(one, "standby_in_sync") == [0]
+
+
+def test_half_a_record_counts_for_nothing(world, tampered):
+    (broker, (one, two), line), (pipeline, link, url) = world, tampered
+    follow(pipeline, broker, one, two, 1, url)
+    line.publish(BATCH + 4)
+    line.check()
+    last = b'{"seq": %d}' % (BATCH + 5)
+
+    def half(data):
+        if last in data:
+            link.forth = lambda _: b""
+        return data[:data.index(last) + 5] if last in data else data
+    link.forth = half
+    line.publish(1)
+    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
+    assert "nothing is to be done" in two.process.wait_line(" standby_cut ")
+    assert max(line.seen("out")) == BATCH
+    one.process.kill()
+    two.run(pipeline, 2, broker)
+    line.publish(BATCH - 5)
+    line.check()
+
+
+@pytest.mark.parametrize("lie, cause", [("state", "it has come to other results"), ("answer", "it answers what it was not told")])
+def test_a_standby_that_lies_about_its_state_is_given_up(world, tampered, lie, cause):
+    (broker, (one, two), line), (pipeline, link, url) = world, tampered
+    follow(pipeline, broker, one, two, 1, url)
+    if lie == "state":
+        link.forth = lambda data: data.replace(b'{"seq": 7}', b'{"seq": 8}')
+    else:
+        link.back = lambda data: b"\x7f" * len(data)
+    line.publish()
+    said = one.process.wait_line(" standby_diverged ")
+    assert cause in said and "a new copy is made" in said
+    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
+    assert series(one, "state_diverged_total") == [1]
+    if lie == "answer":
+        one.assign(pipeline, 1, broker)
+        line.check()
+    else:                                                          # the coordinators were faster: that is not kept quiet either
+        two.assign(pipeline, 2, broker)
+        two.boss.wait("Report", pipeline_id=pipeline, epoch=2, state_lost="its standby had come to other results")
+
+
+def test_a_full_disk_stops_nothing_and_is_told(world, tmp_path):
+    broker, workers, line = world
+    disk = tmp_path / "small"
+    one = Managed(tmp_path, "w-3", ["--state-dir", disk / "state"], on_small_disk(disk))
+    workers.append(one)
+    pipeline, inside = str(uuid.uuid4()), pathlib.Path(f"/proc/{one.process.pid}/root{disk}")
+    one.run(pipeline, 1, broker)
+    line.publish()
+    line.check()
+    with open(inside / "ballast", "wb", buffering=0) as ballast, pytest.raises(OSError, match="No space left"):
+        while True:
+            ballast.write(bytes(1 << 20))
+    line.publish(3 * BATCH)
+    said = one.process.wait_line(" journal_failed ")
+    assert "No space left on device" in said and "make room there" in said
+    line.check()
+    assert list((inside / "state").glob("*.journal")) == []        # it would be a state of the past

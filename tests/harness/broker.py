@@ -132,6 +132,7 @@ class Bridge:
         self.target = target
         self.port = free_port()
         self.pairs = []
+        self.forth = self.back = bytes   # what becomes of each piece on its way to the target, and from it
 
     def open(self):
         self.listener = socket.create_server(("127.0.0.1", self.port))
@@ -152,14 +153,13 @@ class Bridge:
                 here, _ = listener.accept()      # ends with the listener
                 there = socket.create_connection(("127.0.0.1", self.target))
                 self.pairs.append((here, there))
-                for ends in ((here, there), (there, here)):
+                for ends in ((here, there, True), (there, here, False)):
                     threading.Thread(target=self._pass, args=ends, daemon=True).start()
 
-    @staticmethod
-    def _pass(source, sink):
+    def _pass(self, source, sink, is_forth):
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
-                sink.sendall(data)
+                sink.sendall((self.forth if is_forth else self.back)(data))
         for end in (source, sink):
             with contextlib.suppress(OSError):
                 end.shutdown(socket.SHUT_RDWR)

@@ -30,12 +30,16 @@ def sign(folder, name):
         os.replace(folder / f"{name}.{suffix}.new", folder / f"{name}.{suffix}")
 
 
-@pytest.fixture
-def folder(tmp_path):
-    openssl(tmp_path, "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", "ca.key", "-out", "ca.crt",
+def authority(folder):
+    openssl(folder, "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", "ca.key", "-out", "ca.crt",
             "-days", 9, "-subj", "/CN=authority")
     for name in ("server", "client"):
-        sign(tmp_path, name)
+        sign(folder, name)
+
+
+@pytest.fixture
+def folder(tmp_path):
+    authority(tmp_path)
     return tmp_path
 
 

@@ -37,6 +37,7 @@ struct tcp_link {
     bool is_open;
     bool is_last_look;
     bool was_closed;
+    bool is_ours;
     bool has_written;                    /* since the last read */
     struct addrinfo *found;              /* every address of the name; owned */
     struct addrinfo *next;               /* the one to try after this */
@@ -135,7 +136,7 @@ static void on_acknowledge_timer(uv_timer_t *timer)
  * itself, at once, but in a flood of packets only once a millisecond. The kernel forgets the option, so each time. */
 static void link_acknowledge(struct tcp_link *link)
 {
-    if (link->events == NULL || link->has_written) return;
+    if (link->events == NULL || link->has_written || link->is_ours) return;
     if (uv_now(link->tcp.loop) != link->acknowledged_ms) link_acknowledge_now(link);
     else if (!uv_is_active((const uv_handle_t *)&link->acknowledge)) (void)uv_timer_start(&link->acknowledge, on_acknowledge_timer, 1, 0);
 }
@@ -267,18 +268,33 @@ static bool link_connect_numeric(struct tcp_link *link, const char *host, uint16
     return false;
 }
 
-struct tcp_link *tcp_link_open(uv_loop_t *loop, const struct tcp_link_target *target, const struct tcp_link_events *events, void *self)
+static struct tcp_link *link_new(uv_loop_t *loop, const struct tcp_link_events *events, void *self)
 {
     struct tcp_link *link = mem_zalloc(sizeof *link);
-    char service[8];
-    struct addrinfo hints = { .ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM };
     link->events = events;
     link->self = self;
-    link->silence_ms = target->silence_ms;
-    if (target->tls != NULL) link->tls = tls_connect(target->tls, target->host);
     (void)uv_timer_init(loop, &link->watch);
     (void)uv_timer_init(loop, &link->acknowledge);
     INVARIANT(uv_tcp_init(loop, &link->tcp) == 0);
+    return link;
+}
+struct tcp_link *tcp_link_adopt(uv_loop_t *loop, int fd, struct tls *tls, const struct tcp_link_events *events, void *self)
+{
+    struct tcp_link *link = link_new(loop, events, self);
+    link->tls = tls;
+    link->is_open = link->is_ours = true;
+    INVARIANT(uv_tcp_open(&link->tcp, fd) == 0);
+    link_read(link);
+    return link;
+}
+struct tcp_link *tcp_link_open(uv_loop_t *loop, const struct tcp_link_target *target, const struct tcp_link_events *events, void *self)
+{
+    struct tcp_link *link = link_new(loop, events, self);
+    char service[8];
+    struct addrinfo hints = { .ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM };
+    link->silence_ms = target->silence_ms;
+    link->is_ours = target->is_ours;
+    if (target->tls != NULL) link->tls = tls_connect(target->tls, target->host);
     if (link_connect_numeric(link, target->host, target->port)) return link;
     (void)snprintf(service, sizeof service, "%u", target->port);
     link->is_resolving = uv_getaddrinfo(loop, &link->resolve, on_resolved, target->host, service, &hints) == 0;

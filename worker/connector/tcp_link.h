@@ -20,9 +20,12 @@ struct tcp_link_target {                 /* borrowed for the call */
     uint16_t port;
     struct tls_context *tls;             /* NULL: plain TCP; may be closed while links made with it are alive */
     uint32_t silence_ms;                 /* packets that the other host leaves unanswered so long end the link; 0: the kernel's patience */
+    bool is_ours;                        /* the other end is a worker: it waits for no acknowledgement of TCP before it sends more */
 };
 /* Never fails at once: on_open or on_end follows, not inside this call. */
 struct tcp_link *tcp_link_open(uv_loop_t *loop, const struct tcp_link_target *target, const struct tcp_link_events *events, void *self);
+/* Takes a connection that another worker has dialled, and its TLS session, if it has one. It is open: on_open does not come. */
+struct tcp_link *tcp_link_adopt(uv_loop_t *loop, int fd, struct tls *tls, const struct tcp_link_events *events, void *self);
 bool tcp_link_was_closed(const struct tcp_link *link); /* in on_end: the peer hung up */
 bool tcp_link_is_open(const struct tcp_link *link);      /* the TCP connection is up */
 /* The bytes that the caller gathers for the next tcp_link_flush. */

@@ -1,8 +1,9 @@
 #include "worker/host/follower.h"
 
+#include <inttypes.h>
+
 #include "common/base/mem.h"
 #include "worker/connector/outbox.h"
-#include "worker/host/input_log.h"
 #include "worker/host/journal.h"
 #include "worker/host/standby.h"
 
@@ -14,16 +15,30 @@ struct following {
     struct bytes_buffer in;              /* begin of a record */
     uint64_t known;
     struct kept *kept;                   /* by lane */
-    bool has_journal;
+    bool has_journal, has_diverged;
 };
 
-void instance_start_following(struct instance *instance, bool has_journal)
+void instance_start_following(struct instance *instance)
 {
     journal_close(instance);             /* of the last connection */
     following_free(instance->following, instance->lanes_count);
     instance->following = mem_zalloc(sizeof *instance->following);
     instance->following->kept = mem_zalloc_array(instance->lanes_count, sizeof *instance->following->kept);
-    instance->following->has_journal = has_journal;
+    instance->outputs_hash = 0;
+}
+void following_keep_journal(struct instance *instance)
+{
+    instance->following->has_journal = true;
+}
+bool following_is_in_record(const struct instance *instance)
+{
+    return instance->following->in.length > 0;
+}
+const char *following_lack(const struct instance *instance)
+{
+    const struct following *following = instance->following;
+    if (following == NULL || following->known == 0) return "its standby had no copy yet";
+    return following->has_diverged ? "its standby had come to other results" : NULL;
 }
 void following_free(struct following *following, uint32_t lanes_count)
 {
@@ -79,6 +94,14 @@ static int take_state(struct instance *instance, const struct input_record *reco
     if (rc != 0) text_append_cstr(why, "the state cannot be read");
     return rc;
 }
+/* Not of a journal: that begins anew with another hash, and a later version may write its results otherwise. */
+static int take_hash(const struct instance *instance, const struct input_record *record, struct text_builder *why)
+{
+    if (!instance->following->has_journal || record->number == instance->outputs_hash) return 0;
+    instance->following->has_diverged = true;
+    text_append_format(why, "its results differ before record %" PRIu64, instance->following->known + 1);
+    return ERR_STALE;
+}
 static int take_record(struct instance *instance, const struct input_record *record, struct text_builder *why)
 {
     struct pipeline_result result;
@@ -90,6 +113,7 @@ static int take_record(struct instance *instance, const struct input_record *rec
     switch (record->kind) {
     case INPUT_SETTLED: take_settled(instance, record->lane, record->number); return 0;
     case INPUT_KNOWN: recent_forget(&lane->recent, record->number); return 0;
+    case INPUT_HASH: return take_hash(instance, record, why);
     case INPUT_STATE: return take_state(instance, record, why);
     case INPUT_PENDING:
         following_keep_output(lane, &(struct connection_publication){ record->topic, record->payload, (uint8_t)record->packet_id,
@@ -110,15 +134,17 @@ int instance_follow(struct instance *instance, struct bytes bytes, uint64_t *kno
     struct input_record record;
     enum input_found found;
     int rc = 0;
-    bytes_buffer_append(&following->in, bytes.data, bytes.length);
-    struct bytes all = bytes_buffer_view(&following->in), rest = all;
+    bool has_begun = following->in.length > 0;
+    if (has_begun) bytes_buffer_append(&following->in, bytes.data, bytes.length);
+    struct bytes all = has_begun ? bytes_buffer_view(&following->in) : bytes, rest = all;
     while (rc == 0 && (found = input_record_read(&rest, &record)) == INPUT_FOUND) {
         rc = take_record(instance, &record, why);
         following->known += record.kind != INPUT_PENDING;
     }
     pipeline_batch_end(instance->pipeline);
-    if (following->has_journal && rc == 0 && following->known > 0) journal_follow(instance, bytes_of(all.data, all.length - rest.length));
-    bytes_buffer_consume(&following->in, following->in.length - rest.length);
+    if (following->has_journal && rc == 0 && rest.length < all.length) journal_follow(instance, bytes_of(all.data, all.length - rest.length));
+    if (has_begun) bytes_buffer_consume(&following->in, all.length - rest.length);
+    else bytes_buffer_append(&following->in, rest.data, rest.length);
     *known = following->known;
     if (rc == 0 && found == INPUT_BROKEN) rc = ERR_PROTOCOL;
     if (rc != 0 && why->length == 0) text_append_cstr(why, "it is told something else than inputs");
@@ -126,7 +152,9 @@ int instance_follow(struct instance *instance, struct bytes bytes, uint64_t *kno
 }
 static void publish(void *arg, const struct connection_publication *publication)
 {
-    lane_publish(arg, publication);
+    struct lane *lane = arg;
+    if (lane->instance->series.outputs_repeated != NULL) metric_add(lane->instance->series.outputs_repeated, 1);
+    lane_publish(lane, publication);
 }
 void instance_stop_following(struct instance *instance)
 {

@@ -166,7 +166,7 @@ static void entry_remember(struct entry *entry)
 static void entry_open_next(struct entry *entry)
 {
     entry_stop_reaching(entry);
-    if (entry_awaits_state(entry)) return;
+    if (entry->follower != NULL || entry_awaits_state(entry)) return;
     struct instance *instance = entry->next;
     struct host *host = entry->host;
     entry_drop_state(entry);             /* from here on it is of the past */

@@ -52,6 +52,7 @@ struct host {
 
 struct entry_metrics {
     struct metric *up, *epoch, *in, *out, *refused, *lost, *filtered, *late, *in_flight, *unaccounted, *last_event, *gaps, *restarts, *unnumbered, *processing;
+    struct metric *in_sync, *state_bytes, *state_lost;   /* NULL: it cannot remember */
     struct metric *errors[3], *dead_letters[HOST_DEAD_LETTERS];
     struct lane_metrics {
         struct metric *connected, *inflight, *reconnects, *takeovers, *sessions_lost, *window_exceeded;
@@ -152,6 +153,7 @@ void entry_say_waiting(struct entry *entry);             /* `reaching`: what `ne
 void entry_keep_state(struct entry *entry);              /* its instance has closed; entry_on_instance_closed follows, now or later */
 void entry_drop_state(struct entry *entry);
 void entry_set_origin(struct entry *entry, const struct run_origin *origin);
+void entry_say_state_lost(struct entry *entry, const char *why);         /* of `next` */
 void entry_overtake_reading(struct entry *entry);        /* `next` is not wanted any more */
 /* `next` may not open yet; entry_go_on follows. */
 bool entry_awaits_state(struct entry *entry);
@@ -160,7 +162,7 @@ void host_savepoint_close(struct host *host, void (*on_closed)(struct host *host
 
 /* host_standby.c */
 void entry_drop_next(struct entry *entry);               /* it is not wanted any more */
-void entry_stop_following(struct entry *entry);          /* from now on nobody is told that something is known here */
+void entry_stop_following(struct entry *entry);          /* nobody is told any more that something is known here; entry_go_on follows */
 void entry_tell_standby(struct entry *entry);            /* its instance, who follows it */
 void entry_on_standby(struct entry *entry, const struct instance_report *report);
 

@@ -175,6 +175,12 @@ void entry_keep_state(struct entry *entry)
 }
 
 /* ---- reading ------------------------------------------------------------------------------------------------------------- */
+void entry_say_state_lost(struct entry *entry, const char *why)
+{
+    entry->has_news = true;
+    mem_replace(&entry->state_lost, why);
+    log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(entry->next->label), entry->epoch, log_quote(why));
+}
 /* False: it waits instead, for a standby of who ran it has what is missing here, and is to run it. Asked once more it tries again. */
 static bool begin_anew(struct entry *entry, const char *why)
 {
@@ -185,9 +191,7 @@ static bool begin_anew(struct entry *entry, const char *why)
         return false;
     }
     entry->next->is_state_settled = true;
-    entry->has_news = true;
-    mem_replace(&entry->state_lost, why);
-    log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(entry->next->label), entry->epoch, log_quote(why));
+    entry_say_state_lost(entry, why);
     return true;
 }
 static void on_read(uv_work_t *work)

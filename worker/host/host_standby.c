@@ -5,8 +5,8 @@
 
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "common/net/http_tunnel.h"
 #include "worker/host/follower.h"
+#include "worker/host/follower_link.h"
 #include "worker/host/host_internal.h"
 #include "worker/host/standby.h"
 
@@ -66,108 +66,112 @@ void entry_on_standby(struct entry *entry, const struct instance_report *report)
 }
 
 /* ---- what is followed here ------------------------------------------------------------------------------------------------- */
+/* `next` is lent to its data thread, from the first tunnel until it is back. */
 struct follower {
-    struct host *host;
-    struct entry *entry;                 /* NULL: it has taken over, or is not wanted any more */
-    struct instance *instance;           /* on its data thread as long as tasks may be posted */
-    struct http_tunnel *tunnel;          /* NULL: closed */
-    uint32_t tasks;                      /* under way */
+    struct thread_task stop;             /* there, then back */
+    struct entry *entry;
+    struct instance *instance;
+    struct follower_link *link;
+    uint32_t openings;                   /* tunnels on their way out of the control loop */
+    bool is_stopping, is_back;
+    bool is_dropped;                     /* the instance is not wanted any more; else it takes over */
 };
-struct follow_task {
-    struct thread_task task;             /* there, then back */
-    struct follower *follower;
-    struct bytes_buffer bytes;
-    bool is_first;
-    uint64_t known;
-    int rc;
-    struct text_builder why;
+struct tunnel_task {
+    struct thread_task task;
+    struct follower_link *link;
+    struct http_tunnel tunnel;
 };
 static void follower_free_when_done(struct follower *f)
 {
-    if (f->tunnel == NULL && f->tasks == 0) free(f);
-}
-static void on_followed(struct thread_task *task)
-{
-    struct follow_task *done = container_of(task, struct follow_task, task);
-    struct follower *f = done->follower;
-    struct host *host = f->host;
-    f->tasks--;
+    struct host *host = f->entry->host;
+    if (!f->is_back || f->openings > 0) return;
+    f->entry->tasks--;
     host->jobs--;
-    if (f->entry != NULL && done->rc == 0 && done->known > 0) {
-        f->instance->is_state_settled = true;
-        http_tunnel_write(f->tunnel, &done->known, sizeof done->known);
-    } else if (f->entry != NULL && done->rc != 0) {
-        log_event(EVENT_STANDBY_WAITS, "pipeline=%s standby_epoch=%" PRIu64 " cause=%s", log_quote(f->instance->label), f->instance->epoch,
-                  log_quote(text_builder_cstr(&done->why)));
-        entry_stop_following(f->entry);
-    }
-    text_builder_free(&done->why);
-    free(done);
-    follower_free_when_done(f);
+    free(f);
     host_finish_if_closed(host);
 }
-static void on_follow(struct thread_task *task)          /* data thread */
+static void on_back(struct thread_task *task)
 {
-    struct follow_task *told = container_of(task, struct follow_task, task);
-    struct follower *f = told->follower;
-    if (told->is_first) instance_start_following(f->instance, true);
-    else told->rc = instance_follow(f->instance, bytes_buffer_view(&told->bytes), &told->known, &told->why);
-    bytes_buffer_free(&told->bytes);
-    told->task.run = on_followed;
-    mailbox_post(f->host->mailbox, &told->task.item);
-}
-static void post(struct follower *f, struct bytes bytes)
-{
-    struct follow_task *task = mem_zalloc(sizeof *task);
-    *task = (struct follow_task){ .task.run = on_follow, .follower = f, .is_first = bytes.length == 0 };
-    bytes_buffer_append(&task->bytes, bytes.data, bytes.length);
-    f->tasks++;
-    f->host->jobs++;
-    data_thread_post(f->instance->thread, &task->task);
-}
-static void on_tunnel_bytes(void *self, struct bytes bytes)
-{
-    struct follower *f = self;
-    if (f->entry != NULL) post(f, bytes);
-}
-static void on_tunnel_closed(void *self)
-{
-    struct follower *f = self;
-    f->tunnel = NULL;
-    if (f->entry != NULL) f->entry->follower = NULL;     /* what it knows stays: it may be given the pipeline for that */
-    f->entry = NULL;
+    struct follower *f = container_of(task, struct follower, stop);
+    struct entry *entry = f->entry;
+    f->is_back = true;
+    if (f->is_dropped) {
+        instance_post(f->instance, instance_free);       /* its journal is of that thread */
+    } else {
+        const char *lack = following_lack(f->instance);
+        entry->follower = NULL;
+        f->instance->is_state_settled = true;
+        if (lack != NULL) entry_say_state_lost(entry, lack);
+        entry_go_on(entry);
+    }
     follower_free_when_done(f);
 }
-static const struct http_tunnel_handler tunnel_handler = { .on_bytes = on_tunnel_bytes, .on_closed = on_tunnel_closed };
-
+static void on_link_closed(void *arg)                    /* data thread */
+{
+    struct follower *f = arg;
+    f->stop.run = on_back;
+    mailbox_post(f->instance->control, &f->stop.item);
+}
+static void on_stop(struct thread_task *task)            /* data thread */
+{
+    struct follower *f = container_of(task, struct follower, stop);
+    follower_link_close(f->link, on_link_closed, f);
+}
 void entry_stop_following(struct entry *entry)
 {
     struct follower *f = entry->follower;
-    if (f == NULL) return;
-    entry->follower = NULL;
-    f->entry = NULL;
-    http_tunnel_close(f->tunnel);
+    if (f == NULL || f->is_stopping) return;
+    f->is_stopping = true;
+    f->stop.run = on_stop;
+    data_thread_post(f->instance->thread, &f->stop);
 }
 void entry_drop_next(struct entry *entry)
 {
     struct instance *next = entry->next;
     entry_stop_following(entry);
-    entry->next = NULL;
-    if (next != NULL && next->thread != NULL) instance_post(next, instance_free);        /* behind all that it was told */
+    if (entry->follower != NULL) entry->follower->is_dropped = true;
+    else if (next != NULL && next->thread != NULL) instance_post(next, instance_free);
     else instance_free(next);
+    entry->follower = NULL;
+    entry->next = NULL;
+}
+
+static void on_tunnel_task(struct thread_task *task)     /* data thread */
+{
+    struct tunnel_task *given = container_of(task, struct tunnel_task, task);
+    follower_link_accept(given->link, given->tunnel);
+    free(given);
+}
+static void on_tunnel(void *self, struct http_tunnel tunnel)
+{
+    struct follower *f = self;
+    f->openings--;
+    if (f->is_stopping) {
+        http_tunnel_close(tunnel);
+        follower_free_when_done(f);
+        return;
+    }
+    struct tunnel_task *task = mem_zalloc(sizeof *task);
+    *task = (struct tunnel_task){ .task.run = on_tunnel_task, .link = f->link, .tunnel = tunnel };
+    data_thread_post(f->instance->thread, &task->task);
+}
+static struct follower *follower_new(struct entry *entry)
+{
+    struct follower *f = mem_zalloc(sizeof *f);
+    *f = (struct follower){ .entry = entry, .instance = entry->next, .link = follower_link_new(entry->next) };
+    f->instance->thread = entry->host->threads[entry->thread_index];
+    f->instance->control = entry->host->mailbox;
+    entry->tasks++;
+    entry->host->jobs++;
+    return f;
 }
 int host_follow(struct host *host, const char *pipeline_id, uint64_t epoch, struct http_request *request)
 {
     struct entry *entry = host_entry(host, pipeline_id);
     if (entry == NULL || entry->epoch != epoch || !entry->is_standby) return ERR_NOT_FOUND;
     if (host->is_closing || !entry->is_held || entry->next == NULL || entry->state != RUN_PREPARED) return ERR_BUSY;
-    entry_stop_following(entry);
-    struct follower *f = mem_zalloc(sizeof *f);
-    *f = (struct follower){ .host = host, .entry = entry, .instance = entry->next };
-    entry->follower = f;
-    f->instance->thread = host->threads[entry->thread_index];
-    f->instance->is_state_settled = false;
-    post(f, (struct bytes){ 0 });
-    f->tunnel = http_tunnel_open(request, HOST_FOLLOW_PROTOCOL, &tunnel_handler, f);
+    if (entry->follower == NULL) entry->follower = follower_new(entry);
+    entry->follower->openings++;
+    http_tunnel_open(request, on_tunnel, entry->follower);
     return 0;
 }

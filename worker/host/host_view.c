@@ -174,6 +174,19 @@ static void pipeline_series(struct series *s, struct entry_metrics *m)
     m->processing = acted(s, metrics_histogram(s->metrics, "perun_pipeline_processing_duration_seconds",
                                                "Input received to output handed to the sink", labels_with(s, NULL, NULL), METRIC_BUCKETS_A));
 }
+static void state_series(struct series *s, struct entry_metrics *m, struct instance *instance)
+{
+    struct state_series *own = &instance->series;
+    if (!instance->has_memory) return;
+    m->in_sync = gauge(s, "perun_pipeline_standby_in_sync", "1 while a standby has all that the pipeline remembers");
+    m->state_bytes = gauge(s, "perun_pipeline_state_bytes", "What its operators remember");
+    m->state_lost = counter(s, "perun_pipeline_state_lost_total", "1 if it began here without what it had remembered");
+    own->diverged = counter(s, "perun_pipeline_state_diverged_total", "Standbys that were given up for other results or wrong answers");
+    own->log_bytes = counter(s, "perun_pipeline_log_bytes_total", "Records told to its standbys, without the copies of its state");
+    own->outputs_repeated = counter(s, "perun_pipeline_outputs_repeated_total", "Outputs sent again because the worker before had not seen them arrive");
+    own->ack_seconds = acted(s, metrics_histogram(s->metrics, "perun_pipeline_standby_ack_seconds", "Records written to answered by the standby",
+                                                  labels_with(s, NULL, NULL), METRIC_BUCKETS_A));
+}
 static void lane_series(struct series *s, const struct lane *lane, struct lane_metrics *m)
 {
     if (strcmp(lane->class->type, "mqtt") != 0 || !lane_is_shown(lane)) return;
@@ -195,6 +208,7 @@ void entry_metrics_make(struct entry *entry, struct instance *instance)
     if (entry->host->metrics == NULL) return;
     series_init(&series, entry->host->metrics, instance, metric_hold);
     pipeline_series(&series, m);
+    state_series(&series, m, instance);
     instance->processing_seconds = m->processing;
     m->lanes_count = instance->lanes_count;
     m->lanes = mem_zalloc_array(instance->lanes_count + 1, sizeof *m->lanes);
@@ -208,6 +222,7 @@ void entry_metrics_drop(struct entry *entry)
     if (m->up == NULL) return;
     series_init(&series, entry->host->metrics, entry->instance, metric_release);
     pipeline_series(&series, m);
+    state_series(&series, m, entry->instance);
     for (uint32_t i = 0; i < m->lanes_count; i++) lane_series(&series, &entry->instance->lanes[i], &m->lanes[i]);
     text_builder_free(&series.labels);
     free(m->lanes);
@@ -230,6 +245,16 @@ static void counts_show(const struct entry_metrics *m, const struct host_counts 
     metric_set(m->last_event, (double)c->last_event_wall_ms / 1e3);
     for (size_t i = 0; i < ARRAY_COUNT(errors); i++) metric_set(m->errors[i], (double)errors[i]);
     for (size_t i = 0; i < HOST_DEAD_LETTERS; i++) metric_set(m->dead_letters[i], (double)c->dead_letters[i]);
+}
+static void state_show(const struct entry *entry)
+{
+    const struct entry_metrics *m = &entry->metrics;
+    const struct pipeline *pipeline = entry->instance->pipeline;
+    uint64_t bytes = 0;
+    for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) bytes += pipeline_operator(pipeline, i).bytes;
+    metric_set(m->state_bytes, (double)bytes);
+    metric_set(m->in_sync, entry->standby != 0 ? 1 : 0);
+    metric_set(m->state_lost, entry->state_lost != NULL ? 1 : 0);
 }
 /* ---- operators: series that are named anew each time, so many and no more ------------------------------------------------- */
 static const struct {
@@ -285,6 +310,7 @@ void host_collect_metrics(struct host *host)
         metric_set(m->epoch, (double)entry->epoch);
         instance_counts(entry->instance, &counts);
         counts_show(m, &counts);
+        if (m->in_sync != NULL) state_show(entry);
         for (uint32_t i = 0; i < m->lanes_count; i++) {
             if (m->lanes[i].connected == NULL) continue;
             struct host_connection_view view = lane_view(&entry->instance->lanes[i]);

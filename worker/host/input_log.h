@@ -16,7 +16,9 @@ enum input_kind {
     INPUT_EVENT,                         /* topic: type, payload: fields; came by the API */
     INPUT_SETTLED,                       /* number: outputs of this lane up to it are with their sink */
     INPUT_KNOWN,                         /* all but the newest `number` messages of this lane do not come again */
+    INPUT_HASH,                          /* number: of all that the engine has published since the first state. Only to a standby */
 };
+#define INPUT_DIVERGED UINT64_MAX         /* the answer of a standby that has another hash */
 struct input_record {                    /* borrowed when read */
     enum input_kind kind;
     uint16_t lane;                       /* message, settled */

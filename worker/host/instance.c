@@ -554,6 +554,7 @@ void instance_close(struct instance *instance, enum connection_close how)
     if (!instance->is_handed_over) instance_set_standby(instance, 0, NULL);      /* nobody goes on with what is held */
     instance->is_closing = true;
     instance->how = how;
+    if (instance->standby != NULL) standby_flush(instance);
     (void)uv_timer_stop(&instance->timer);
     if (!settles(instance)) instance_close_step(instance);
 }

@@ -152,6 +152,9 @@ struct dead_letter_target {
     uint32_t lane;                       /* PROGRAM_NONE: nowhere */
     char *topic;
 };
+struct state_series {                    /* of one that can remember; NULL: not measured */
+    struct metric *ack_seconds, *log_bytes, *diverged, *outputs_repeated;
+};
 struct instance {
     /* constant once made */
     char *pipeline_id, *group, *name;
@@ -176,6 +179,7 @@ struct instance {
     bool has_no_journal;                 /* the control loop's, too: it has looked */
     bool is_state_settled;               /* and this too: it has read what was remembered before it, or cannot have it */
     struct metric *processing_seconds;   /* NULL: not measured */
+    struct state_series series;
     /* any thread */
     struct shared_counts counts;
     _Atomic uint32_t taps;               /* how many watch the outputs */
@@ -198,6 +202,7 @@ struct instance {
     bool has_told_state;                 /* REPORT_REMEMBERS */
     struct standby *standby;             /* standby.c; NULL: there never was one */
     struct following *following;         /* follower.c: it has no connections and is the standby of another one; NULL: it is not */
+    uint64_t outputs_hash;               /* of what its engine has published since the copy for a standby was made */
     struct journal *journal;             /* journal.c; NULL: what it remembers is not on disk */
     const char *state_dir;               /* for that; NULL: none */
     bool is_state_synced;                /* and on the disk at once */

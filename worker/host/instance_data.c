@@ -5,6 +5,7 @@
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "worker/engine/key.h"
 #include "worker/host/follower.h"
 #include "worker/host/journal.h"
 #include "worker/connector/outbox.h"
@@ -154,6 +155,11 @@ static void instance_show(struct instance *instance, const struct pipeline_outpu
     atomic_fetch_add_explicit(&instance->taps_waiting, 1, memory_order_relaxed);
     instance_report(instance, report);
 }
+static void hash_output(struct instance *instance, const struct pipeline_output *output)
+{
+    uint64_t hash = key_hash((struct key){ .data = output->topic.data, .length = (uint32_t)output->topic.length }, instance->outputs_hash);
+    instance->outputs_hash = key_hash((struct key){ .data = (const char *)output->payload.data, .length = (uint32_t)output->payload.length }, hash);
+}
 void instance_on_output(void *self, const struct pipeline_output *output)
 {
     struct instance *instance = self;
@@ -161,6 +167,7 @@ void instance_on_output(void *self, const struct pipeline_output *output)
         instance_log_line(instance, output);
         return;
     }
+    if (output->kind == PIPELINE_OUTPUT_PUBLISH && (instance->standby != NULL || instance->following != NULL)) hash_output(instance, output);
     if (output->kind == PIPELINE_OUTPUT_PUBLISH)
         instance_publish(instance, instance->lane_of_connector[output->connector],
                          &(struct connection_publication){ output->topic, output->payload, output->qos, output->retain, 0 });
@@ -253,9 +260,10 @@ static void lane_settle_outputs(const struct lane *lane)
     const struct outbox *outbox = lane->connection->outbox;
     if (outbox == NULL || !instance->has_memory) return;
     instance_tell(instance, &(struct input_record){ .kind = INPUT_SETTLED, .lane = (uint16_t)lane->index, .number = outbox->settled_number });
+    bool is_held = standby_is_holding(instance);
+    if (is_held) standby_hold_release(lane, outbox->settled_number);
     flush_followers(instance);
-    if (standby_is_holding(instance)) standby_hold_release(lane, outbox->settled_number);
-    else lane_release(lane, outbox->settled_number);
+    if (!is_held) lane_release(lane, outbox->settled_number);
 }
 static bool lane_has_taken(struct lane *lane, uint16_t id, const struct connection_message *message)
 {
@@ -377,6 +385,7 @@ void instance_flush(struct instance *instance)
 void instance_batch_end(struct instance *instance)
 {
     pipeline_batch_end(instance->pipeline);
+    if (instance->standby != NULL) standby_tell_hash(instance);
     flush_followers(instance);                           /* before anything leaves */
     instance_flush(instance);
     counts_publish(instance);

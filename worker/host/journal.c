@@ -27,7 +27,7 @@ enum { OF_STANDBY = 1, SYNCED = 2 };     /* written by one that has not taken ov
 struct block {                           /* what one turn has told */
     uint32_t length, crc;
 };
-struct fresh {                           /* written by another thread */
+struct journal_file {                    /* written by another thread */
     struct head head;
     int fd;                              /* without a name yet; -1: it failed, or is the journal now */
     uint64_t bytes;
@@ -37,7 +37,7 @@ static const struct block the_end = { .crc = 0x21444e45 };               /* noth
 struct journal {
     struct instance *instance;
     struct memory_copy *copy;            /* of a large state, for the next file; NULL: none is under way */
-    struct fresh *fresh;                 /* that file; the copy's */
+    struct journal_file *fresh;          /* that file; the copy's */
     bool has_since;                      /* the copy was made before the block that is written now */
     struct bytes_buffer since;           /* blocks that are in the present file and shall be in the next one, too */
     bool fails_aside;                    /* the last copy came to nothing: the next one is written at once */
@@ -111,8 +111,8 @@ static void drop_copy(struct journal *j)
 static void give_up(struct journal *j)
 {
     drop_copy(j);
-    log_event(EVENT_JOURNAL_FAILED, "pipeline=%s folder=%s cause=%s", log_quote(j->instance->label), log_quote(j->instance->state_dir),
-              log_quote(strerror(errno)));
+    log_event(EVENT_JOURNAL_FAILED, "pipeline=%s folder=%s cause=%s remedy=%s", log_quote(j->instance->label), log_quote(j->instance->state_dir),
+              log_quote(strerror(errno)), log_quote("make room there, or mend the disk: it is tried again each minute"));
     journal_remove(j->instance->state_dir, j->instance->pipeline_id);
     if (j->fd >= 0) (void)close(j->fd);
     j->fd = -1;
@@ -149,7 +149,7 @@ static bool begin(struct journal *j)
 /* ---- the same for a large state: inputs go on, into the present file, until the next one is there ------------------------------ */
 static void store(void *place, struct bytes bytes)
 {
-    struct fresh *fresh = place;
+    struct journal_file *fresh = place;
     struct block block = { .length = (uint32_t)bytes.length, .crc = bytes_crc32c(0, bytes.data, bytes.length) };
     fresh->fd = open(fresh->folder, O_TMPFILE | O_WRONLY | O_CLOEXEC, 0600);
     fresh->bytes = sizeof block + bytes.length;
@@ -158,11 +158,31 @@ static void store(void *place, struct bytes bytes)
     if (fresh->fd >= 0 && !is_written) (void)close(fresh->fd);
     if (!is_written) fresh->fd = -1;
 }
+static struct journal_file *file_new(const struct instance *instance)
+{
+    size_t length = strlen(instance->state_dir);
+    struct journal_file *file = mem_zalloc(sizeof *file + length + 1);
+    *file = (struct journal_file){ .fd = -1, .head = head_of(instance) };
+    memcpy(file->folder, instance->state_dir, length + 1);
+    return file;
+}
+struct journal_file *journal_file_write(const struct instance *instance)
+{
+    if (instance->state_dir == NULL) return NULL;
+    OWNED(bytes_buffer) state = { 0 };
+    struct journal_file *file = file_new(instance);
+    following_begin(instance, &state);
+    store(file, bytes_buffer_view(&state));
+    return file;
+}
+void journal_file_free(struct journal_file *file)
+{
+    if (file != NULL && file->fd >= 0) (void)close(file->fd);
+    free(file);
+}
 static void drop_fresh(void *place)
 {
-    struct fresh *fresh = place;
-    if (fresh->fd >= 0) (void)close(fresh->fd);
-    free(fresh);
+    journal_file_free(place);
 }
 static bool replace_with_nameless(const struct journal *j, int fd)
 {
@@ -173,31 +193,30 @@ static bool replace_with_nameless(const struct journal *j, int fd)
     (void)unlink(text_builder_cstr(&fresh));
     return linkat(AT_FDCWD, from, AT_FDCWD, text_builder_cstr(&fresh), AT_SYMLINK_FOLLOW) == 0 && replace_with(j->instance, &fresh);
 }
+/* It is the journal from now on, with what has come since. */
+static bool adopt(struct journal *j, struct journal_file *fresh)
+{
+    if (fresh->fd < 0 || !file_write(fresh->fd, j->since.data, j->since.length) || !sync_written(j, fresh->fd) || !replace_with_nameless(j, fresh->fd))
+        return false;
+    if (j->fd >= 0) (void)close(j->fd);
+    j->fd = fresh->fd;
+    fresh->fd = -1;
+    j->state_bytes = fresh->bytes;
+    j->bytes = fresh->bytes + j->since.length;
+    return true;
+}
 static void on_stored(void *self, struct bytes_buffer *bytes)
 {
     struct journal *j = self;
-    struct fresh *fresh = j->fresh;
     j->copy = NULL;
-    bool is_there = bytes != NULL && fresh->fd >= 0 && file_write(fresh->fd, j->since.data, j->since.length) &&
-                    sync_written(j, fresh->fd) && replace_with_nameless(j, fresh->fd);
-    if (is_there) {
-        (void)close(j->fd);
-        j->fd = fresh->fd;
-        fresh->fd = -1;
-        j->state_bytes = fresh->bytes;
-        j->bytes = fresh->bytes + j->since.length;
-    }
-    j->fails_aside = !is_there;
+    j->fails_aside = bytes == NULL || !adopt(j, j->fresh);
     bytes_buffer_free(&j->since);
 }
 /* False: it is to be done at once. */
 static bool begin_aside(struct journal *j)
 {
-    size_t length = strlen(j->instance->state_dir);
     if (j->copy != NULL || j->fails_aside) return j->copy != NULL;
-    struct fresh *fresh = mem_zalloc(sizeof *fresh + length + 1);
-    *fresh = (struct fresh){ .fd = -1, .head = head_of(j->instance) };
-    memcpy(fresh->folder, j->instance->state_dir, length + 1);
+    struct journal_file *fresh = file_new(j->instance);
     j->copy = memory_copy_begin(j->instance, &(struct memory_copy_events){ .self = j, .done = on_stored, .store = store, .drop = drop_fresh, .place = fresh });
     j->fresh = fresh;
     if (j->copy == NULL) free(fresh);
@@ -238,13 +257,17 @@ static void go_on(struct journal *j)
 }
 void journal_open(struct instance *instance)
 {
+    journal_open_with(instance, NULL);
+}
+void journal_open_with(struct instance *instance, struct journal_file *file)
+{
     if (instance->journal != NULL) go_on(instance->journal);
     if (instance->journal != NULL || instance->state_dir == NULL || !instance->has_memory) return;
     struct journal *j = instance->journal = mem_zalloc(sizeof *j);
     j->instance = instance;
     j->fd = -1;
     (void)uv_timer_init(&instance->thread->loop, &j->timer);
-    if (!begin(j)) give_up(j);
+    if ((file == NULL || !adopt(j, file)) && !begin(j)) give_up(j);
 }
 void journal_tell(struct instance *instance, const struct input_record *record)
 {
@@ -336,7 +359,7 @@ int journal_read(struct instance *instance, uint64_t epoch, struct text_builder 
     int rc = fread(&head, sizeof head, 1, file) != 1 || head.magic != JOURNAL_MAGIC || head.epoch < epoch ? ERR_NOT_FOUND : 0;
     if (rc == 0 && (head.flags & OF_STANDBY) != 0 && head.epoch != epoch) rc = ERR_NOT_FOUND;
     if (rc == 0) {
-        instance_start_following(instance, false);
+        instance_start_following(instance);
         rc = read_blocks(file, instance, &ending, why);
     }
     (void)fclose(file);

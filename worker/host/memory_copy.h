@@ -4,6 +4,8 @@
 
 #include "worker/host/instance.h"
 
+#define MEMORY_SMALL_BYTES (1u << 20)    /* written or read in a few milliseconds */
+
 struct memory_copy;
 struct memory_copy_events {
     void *self;
@@ -18,3 +20,5 @@ struct memory_copy_events {
 /* NULL, and `place` is left: there is so little that it is better written at once, or the system has no room for another process. */
 struct memory_copy *memory_copy_begin(struct instance *instance, const struct memory_copy_events *events);
 void memory_copy_forget(struct memory_copy *copy);       /* done is not called; NULL is ignored */
+/* As bytes_buffer_free, but much by another thread: 100 MB take the kernel some milliseconds. */
+void memory_free_aside(uv_loop_t *loop, struct bytes_buffer *bytes);

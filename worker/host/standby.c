@@ -2,6 +2,7 @@
 
 #include <inttypes.h>
 
+#include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
@@ -15,10 +16,14 @@
 #define AGAIN_MAX_MS 2000u
 #define HANDSHAKE_MS 2000u
 #define SILENCE_MS 1000u                 /* without an answer while something waits for it */
+#define LAST_LOOK_MS 50u
 #define COPY_SILENCE_MS 30000u           /* while it reads a large state */
 #define ALONE_MS 5000u                   /* between two looks whether there are coordinators at all */
 #define NEARLY_THERE 256u                /* records behind: from here on it keeps up */
 #define PIECE_BYTES (256u << 10)         /* of a large state: other pipelines have their turn in between */
+#define GATHER_MS 5u                     /* what no result waits for goes with the next one that does, or after so long, */
+#define GATHER_ACKS 8u                   /* or when so many inputs wait: a broker has 20 under way, as a rule */
+#define GATHER_PAUSE_MS 1000u            /* after inputs waited in vain: their broker may send no more before it has their acknowledgements */
 #define BEHIND_BYTES_MAX (64u << 20)     /* further behind: a new copy is cheaper */
 
 enum standby_phase {
@@ -38,12 +43,18 @@ struct standby {
     struct tcp_link *link;
     struct tls_context *tls;
     uv_timer_t timer;
+    uv_timer_t soon;                     /* the next write: of what is gathered, or of a piece of the state */
+    bool is_urgent;                      /* more than acknowledgements waits for what is gathered */
+    uint32_t gathered_acks;
+    uint64_t gather_from_ms;             /* loop time */
     uint32_t failures;                   /* in a row */
     struct bytes_buffer in;              /* of the answer to the handshake, or of a number */
     size_t scanned;
     uint64_t sent, known;                /* records, and those in its engine */
     uint64_t joined_at;                  /* sent, when the first output was held */
     uint64_t looked_at;                  /* known, when the timer was set */
+    uint64_t timed, timed_ns;            /* sent, and when; 0: no answer is being timed */
+    uint64_t hash;                       /* told last */
     size_t copied_bytes;
     struct memory_copy *copy;            /* of a large state, under way; NULL: none is */
     struct bytes_buffer state, later;    /* that copy, going out in pieces, and what was told since it was made */
@@ -51,7 +62,7 @@ struct standby {
     struct bytes_buffer held;            /* of struct held, each with its bytes */
     size_t held_from;
     uint32_t held_count;
-    bool was_full;
+    bool was_full, is_refusal_told;
 };
 enum held_kind { HELD_OUTPUT, HELD_RELEASE, HELD_ACK, HELD_ACK_AGAIN, HELD_ANSWER };
 struct held {
@@ -93,6 +104,8 @@ static void hold(struct standby *s, struct held held, const struct connection_pu
     bytes_buffer_append(&s->held, publication->topic.data, held.topic_bytes);
     bytes_buffer_append(&s->held, publication->payload.data, held.payload_bytes);
     s->held_count++;
+    s->gathered_acks += held.kind == HELD_ACK;
+    s->is_urgent |= held.kind == HELD_RELEASE ? s->instance->lanes[held.lane].qos_2_sinks > 0 : held.kind != HELD_ACK;
 }
 void standby_hold_output(const struct lane *lane, const struct connection_publication *publication)
 {
@@ -118,6 +131,7 @@ void standby_hold_ack(struct lane *lane, uint64_t ack, bool is_again)
 void standby_hold_answer(struct instance *instance, struct thread_task *answer)
 {
     hold(instance->standby, (struct held){ .kind = HELD_ANSWER, .answer = answer }, &(struct connection_publication){ 0 });
+    standby_flush(instance);
 }
 static bool held_at(const struct standby *s, size_t at, struct held *held, struct connection_publication *out, size_t *bytes)
 {
@@ -192,7 +206,18 @@ void standby_tell(struct instance *instance, const struct input_record *record)
 {
     struct standby *s = instance->standby;
     s->sent++;                           /* also when it is lost: what this causes waits for a number that does not come */
-    if (is_told(s)) input_record_write(is_state_left(s) ? &s->later : tcp_link_out(s->link), record);
+    if (!is_told(s)) return;
+    struct bytes_buffer *out = is_state_left(s) ? &s->later : tcp_link_out(s->link);
+    size_t before = out->length;
+    input_record_write(out, record);
+    if (instance->series.log_bytes != NULL) metric_add(instance->series.log_bytes, out->length - before);
+}
+void standby_tell_hash(struct instance *instance)
+{
+    struct standby *s = instance->standby;
+    if (s->hash == instance->outputs_hash || !is_told(s)) return;
+    s->hash = instance->outputs_hash;
+    standby_tell(instance, &(struct input_record){ .kind = INPUT_HASH, .number = s->hash });
 }
 
 /* ---- the end of a link ------------------------------------------------------------------------------------------------------ */
@@ -201,7 +226,7 @@ static void drop_copy(struct standby *s)
     memory_copy_forget(s->copy);
     s->copy = NULL;
     s->state_from = 0;
-    bytes_buffer_free(&s->state);
+    memory_free_aside(&s->instance->thread->loop, &s->state);
     bytes_buffer_free(&s->later);
 }
 static void drop_link(struct standby *s)
@@ -210,7 +235,8 @@ static void drop_link(struct standby *s)
     tcp_link_drop(s->link);
     s->link = NULL;
     s->in.length = 0;
-    s->scanned = 0;
+    s->scanned = s->timed = 0;
+    (void)uv_timer_stop(&s->soon);
     (void)uv_timer_stop(&s->timer);
 }
 static void tell_control(struct standby *s, enum report_kind kind)
@@ -228,12 +254,14 @@ static void on_again_timer(uv_timer_t *timer)
 {
     dial(container_of(timer, struct standby, timer));
 }
+static void say(const struct standby *s, enum event event, const char *why)
+{
+    log_event(event, "pipeline=%s standby_epoch=%" PRIu64 " cause=%s", log_quote(s->instance->label), s->epoch, log_quote(why));
+}
 static void end(struct standby *s, const char *why)
 {
     bool was_counted_on = s->phase == STANDBY_IN_SYNC;
-    if (s->phase >= STANDBY_COPYING || s->failures == 8)
-        log_event(was_counted_on ? EVENT_STANDBY_LOST : EVENT_STANDBY_WAITS, "pipeline=%s standby_epoch=%" PRIu64 " cause=%s",
-                  log_quote(s->instance->label), s->epoch, log_quote(why));
+    if (s->phase >= STANDBY_COPYING || s->failures == 8) say(s, was_counted_on ? EVENT_STANDBY_LOST : EVENT_STANDBY_WAITS, why);
     drop_link(s);
     if (was_counted_on) {
         s->phase = STANDBY_LOST;
@@ -258,10 +286,17 @@ static void watch(struct standby *s)
     s->looked_at = s->known;
     (void)uv_timer_start(&s->timer, on_silence_timer, s->phase == STANDBY_COPYING ? COPY_SILENCE_MS : SILENCE_MS, 0);
 }
+static void on_last_look(uv_timer_t *timer)
+{
+    struct standby *s = container_of(timer, struct standby, timer);
+    if (s->known == s->looked_at) end(s, "no answer");
+    else watch(s);
+}
+/* This process may have stood still, with the answer in its socket: timers come before reads. */
 static void on_silence_timer(uv_timer_t *timer)
 {
     struct standby *s = container_of(timer, struct standby, timer);
-    if (s->known == s->looked_at && s->known < s->sent) end(s, "no answer");
+    if (s->known == s->looked_at) (void)uv_timer_start(timer, on_last_look, LAST_LOOK_MS, 0);
     else watch(s);
 }
 
@@ -279,16 +314,28 @@ static void join(struct standby *s)
     s->failures = 0;
     tell_control(s, REPORT_STANDBY);
 }
+static void distrust(struct standby *s, const char *why)
+{
+    if (s->instance->series.diverged != NULL) metric_add(s->instance->series.diverged, 1);
+    say(s, EVENT_STANDBY_DIVERGED, why);
+    end(s, why);
+}
 static void take_numbers(struct standby *s, struct bytes bytes)
 {
     bytes_buffer_append(&s->in, bytes.data, bytes.length);
     size_t whole = s->in.length / sizeof s->known * sizeof s->known;
     if (whole == 0) return;
-    memcpy(&s->known, s->in.data + whole - sizeof s->known, sizeof s->known);
+    uint64_t known;
+    memcpy(&known, s->in.data + whole - sizeof known, sizeof known);
     bytes_buffer_consume(&s->in, whole);
-    if (s->known > s->sent) {
-        end(s, "it answers what it was not told");
+    if (known > s->sent || known < s->known) {
+        distrust(s, known == INPUT_DIVERGED ? "it has come to other results" : "it answers what it was not told");
         return;
+    }
+    s->known = known;
+    if (s->timed != 0 && known >= s->timed) {
+        metric_observe(s->instance->series.ack_seconds, (double)(clock_monotonic_ns() - s->timed_ns) / 1e9);
+        s->timed = 0;
     }
     release(s, s->known);
     join(s);
@@ -296,6 +343,24 @@ static void take_numbers(struct standby *s, struct bytes bytes)
 }
 
 /* ---- the copy --------------------------------------------------------------------------------------------------------------- */
+static void write_out(struct standby *s)
+{
+    if (s->instance->series.ack_seconds != NULL && s->timed == 0 && s->phase == STANDBY_IN_SYNC && s->known < s->sent) {
+        s->timed = s->sent;
+        s->timed_ns = clock_monotonic_ns();
+    }
+    s->is_urgent = false;
+    s->gathered_acks = 0;
+    (void)uv_timer_stop(&s->soon);
+    tcp_link_flush(s->link);
+    watch(s);
+}
+static void send_piece(struct standby *s);
+static void on_piece_timer(uv_timer_t *timer)
+{
+    send_piece(container_of(timer, struct standby, soon));
+}
+/* One in a turn of the loop. If the kernel has no room for it, on_drained brings the next one. */
 static void send_piece(struct standby *s)
 {
     size_t left = s->state.length - s->state_from, piece = left < PIECE_BYTES ? left : PIECE_BYTES;
@@ -305,17 +370,13 @@ static void send_piece(struct standby *s)
         bytes_buffer_append(tcp_link_out(s->link), s->later.data, s->later.length);
         drop_copy(s);
     }
-    tcp_link_flush(s->link);
-}
-/* As much as the kernel takes now; on_drained brings the next ones. */
-static void send_state(struct standby *s)
-{
-    while (s->state.length > 0 && tcp_link_unsent_bytes(s->link) == 0) send_piece(s);
-    watch(s);
+    write_out(s);
+    if (piece < left && tcp_link_unsent_bytes(s->link) == 0) (void)uv_timer_start(&s->soon, on_piece_timer, 1, 0);
 }
 static void copy_at_once(struct standby *s)
 {
     s->sent = 1;
+    s->hash = s->instance->outputs_hash = 0;
     following_begin(s->instance, tcp_link_out(s->link));
     s->copied_bytes = tcp_link_unsent_bytes(s->link);
     standby_flush(s->instance);
@@ -331,13 +392,13 @@ static void on_copied(void *self, struct bytes_buffer *bytes)
     }
     s->state = *bytes;
     *bytes = (struct bytes_buffer){ 0 };
-    send_state(s);
+    send_piece(s);
 }
 static void copy(struct standby *s)
 {
     s->phase = STANDBY_COPYING;
     s->sent = 1;
-    s->known = 0;
+    s->known = s->hash = s->instance->outputs_hash = 0;
     s->copied_bytes = 0;
     s->copy = memory_copy_begin(s->instance, &(struct memory_copy_events){ .self = s, .done = on_copied });
     if (s->copy == NULL) copy_at_once(s);
@@ -345,7 +406,7 @@ static void copy(struct standby *s)
 static void on_drained(void *self)
 {
     struct standby *s = self;
-    if (s->state.length > 0) send_state(s);
+    if (s->state.length > 0) send_piece(s);
 }
 static void take_answer(struct standby *s, struct bytes bytes)
 {
@@ -359,6 +420,8 @@ static void take_answer(struct standby *s, struct bytes bytes)
         copy(s);
         return;
     }
+    if (head.status == 426 && !s->is_refusal_told) say(s, EVENT_STANDBY_REFUSED, "the workers are of different versions");
+    s->is_refusal_told = head.status == 426;
     char why[64];
     (void)snprintf(why, sizeof why, "it answers with status %u", head.status);
     end(s, why);
@@ -413,9 +476,21 @@ static void dial(struct standby *s)
         end(s, "the TLS files of this worker cannot be used");
         return;
     }
-    struct tcp_link_target target = { .host = url.host, .port = url.port, .tls = url.is_tls ? s->tls : NULL };
+    struct tcp_link_target target = { .host = url.host, .port = url.port, .tls = url.is_tls ? s->tls : NULL, .is_ours = true };
     s->link = tcp_link_open(&s->instance->thread->loop, &target, &link_events, s);
     (void)uv_timer_start(&s->timer, on_handshake_timer, HANDSHAKE_MS, 0);
+}
+static void on_gather_timer(uv_timer_t *timer)
+{
+    struct standby *s = container_of(timer, struct standby, soon);
+    if (s->gathered_acks > 0) s->gather_from_ms = uv_now(timer->loop) + GATHER_PAUSE_MS;
+    write_out(s);
+}
+/* A write and its answer cost as much as the pipeline does by itself. */
+static bool may_gather(const struct standby *s)
+{
+    bool may_acks_wait = s->gathered_acks < GATHER_ACKS && uv_now(&s->instance->thread->loop) >= s->gather_from_ms;
+    return s->phase == STANDBY_IN_SYNC && !s->is_urgent && !s->instance->is_closing && (s->gathered_acks == 0 || may_acks_wait);
 }
 void standby_flush(struct instance *instance)
 {
@@ -425,10 +500,9 @@ void standby_flush(struct instance *instance)
         end(s, "it does not keep up");
         return;
     }
-    if (tcp_link_unsent_bytes(s->link) > 0) {
-        tcp_link_flush(s->link);
-        watch(s);
-    }
+    if (tcp_link_out(s->link)->length == 0) return;
+    if (!may_gather(s)) write_out(s);
+    else if (!uv_is_active((uv_handle_t *)&s->soon)) (void)uv_timer_start(&s->soon, on_gather_timer, GATHER_MS, 0);
     if (s->phase == STANDBY_COPYING && tcp_link_unsent_bytes(s->link) > BEHIND_BYTES_MAX + s->copied_bytes) end(s, "it does not keep up");
 }
 
@@ -441,11 +515,13 @@ void instance_set_standby(struct instance *instance, uint64_t epoch, const char 
         s = instance->standby = mem_zalloc(sizeof *s);
         s->instance = instance;
         (void)uv_timer_init(&instance->thread->loop, &s->timer);
+        (void)uv_timer_init(&instance->thread->loop, &s->soon);
     }
     drop_link(s);
     s->phase = STANDBY_NONE;
     s->epoch = epoch;
     s->failures = 0;
+    s->is_refusal_told = false;
     mem_replace(&s->url, url);
     release(s, UINT64_MAX);
     if (epoch != 0) dial(s);
@@ -458,6 +534,10 @@ static void on_closed(uv_handle_t *handle)
     bytes_buffer_free(&s->in);
     free(s->url);
     free(s);
+}
+static void on_soon_closed(uv_handle_t *handle)
+{
+    uv_close((uv_handle_t *)&container_of((uv_timer_t *)(void *)handle, struct standby, soon)->timer, on_closed);
 }
 void standby_close(struct instance *instance)
 {
@@ -472,5 +552,5 @@ void standby_close(struct instance *instance)
     }
     drop_link(s);
     instance->standby = NULL;
-    uv_close((uv_handle_t *)&s->timer, on_closed);
+    uv_close((uv_handle_t *)&s->soon, on_soon_closed);
 }

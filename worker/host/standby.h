@@ -12,7 +12,8 @@ void standby_close(struct instance *instance);           /* what is held becomes
 
 /* ---- for the data path; all but standby_is_holding only if instance->standby is there ---- */
 void standby_tell(struct instance *instance, const struct input_record *record);     /* before the engine takes it */
-void standby_flush(struct instance *instance);
+void standby_tell_hash(struct instance *instance);                   /* between two inputs */
+void standby_flush(struct instance *instance);                       /* at once if a result waits for it, else within some milliseconds */
 bool standby_is_holding(const struct instance *instance);
 bool standby_is_behind(const struct instance *instance);             /* it has not answered all that it was told */
 bool standby_has_room(const struct instance *instance);

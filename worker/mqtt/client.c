@@ -481,8 +481,8 @@ static void client_open_link(struct mqtt_client *c)
     c->sent_ms = 0;
     c->read_ms = client_now_ms(c);
     for (uint32_t i = 0; i < c->window; i++) c->positions[i] = UINT64_MAX;
-    c->link = tcp_link_open(&c->base.options.thread->loop, &(struct tcp_link_target){ c->mqtt.host, c->mqtt.port, c->tls, c->mqtt.silence_ms },
-                            &link_events, c);
+    struct tcp_link_target target = { .host = c->mqtt.host, .port = c->mqtt.port, .tls = c->tls, .silence_ms = c->mqtt.silence_ms };
+    c->link = tcp_link_open(&c->base.options.thread->loop, &target, &link_events, c);
     (void)uv_timer_start(&c->timer, on_timer, c->mqtt.answer_ms, 0);
 }
 static void client_connect(struct connection *connection)

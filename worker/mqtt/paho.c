@@ -271,7 +271,8 @@ static void paho_ask_why(struct paho *paho)
         return;
     }
     paho_link_down(paho);
-    paho->why = tcp_link_open(&paho->base.options.thread->loop, &(struct tcp_link_target){ o->host, o->port, tls, o->silence_ms }, &why_events, paho);
+    struct tcp_link_target target = { .host = o->host, .port = o->port, .tls = tls, .silence_ms = o->silence_ms };
+    paho->why = tcp_link_open(&paho->base.options.thread->loop, &target, &why_events, paho);
     tls_context_close(tls);
     (void)uv_timer_start(&paho->timer, on_why_timer, WHY_MS, 0);
 }

@@ -105,8 +105,8 @@ static void probe_connect(struct mqtt_probe *probe)
     static const struct tcp_link_events events = { .on_open = on_open, .on_bytes = on_bytes, .on_drained = on_drained, .on_end = on_end };
     probe->has_asked = false;
     probe->rx.length = 0;
-    probe->link = tcp_link_open(probe->timer.loop, &(struct tcp_link_target){ probe->mqtt.host, probe->mqtt.port, probe->tls, probe->mqtt.silence_ms },
-                                &events, probe);
+    struct tcp_link_target target = { .host = probe->mqtt.host, .port = probe->mqtt.port, .tls = probe->tls, .silence_ms = probe->mqtt.silence_ms };
+    probe->link = tcp_link_open(probe->timer.loop, &target, &events, probe);
 }
 
 /* ---- opening and dropping ------------------------------------------------------------------------------------------------ */

@@ -32,7 +32,7 @@ static void begin(struct instance *follower, const struct instance *running)
     OWNED(bytes_buffer) record = { 0 };
     OWNED(text_builder) why = { 0 };
     uint64_t known = 0;
-    instance_start_following(follower, false);
+    instance_start_following(follower);
     following_begin(running, &record);
     for (size_t at = 0; at < record.length; at++) {                         /* it arrives as it likes */
         CHECK_INT(known, 0);
@@ -97,7 +97,7 @@ TEST(a_standby_refuses_what_it_cannot_follow)
     OWNED(bytes_buffer) state = { 0 };
     OWNED(text_builder) why = { 0 };
     uint64_t known;
-    instance_start_following(follower, false);
+    instance_start_following(follower);
     CHECK_INT(tell(follower, message(1, "{\"n\":1}"), &known), ERR_PROTOCOL);        /* before the state */
     pipeline_input(other->pipeline, 0, TEXT("in"), bytes_of("{\"n\":1}", 7), 1, &result);
     following_begin(other, &state);

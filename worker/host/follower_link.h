@@ -1,0 +1,15 @@
+/* The end of the link that a standby has (docs/adr/0013): records come in, its engine takes them (follower.h), and it answers how many it has.
+ * All on the data thread, so an answer costs one wake, one read and one write. Only a large state is read by another thread. */
+#pragma once
+
+#include "common/net/http_tunnel.h"
+#include "worker/host/instance.h"
+
+struct follower_link;
+
+/* The caller owns it. `instance` is borrowed until follower_link_close is done. Any thread. */
+struct follower_link *follower_link_new(struct instance *instance);
+/* Takes the tunnel, in place of the one that it had: all begins anew, with a state. */
+void follower_link_accept(struct follower_link *link, struct http_tunnel tunnel);
+/* Nothing is answered from now on. When done runs, now or later, the link is freed and nobody uses the instance. */
+void follower_link_close(struct follower_link *link, void (*done)(void *arg), void *arg);
