@@ -274,6 +274,7 @@ struct history_event {
 #define CONTROL_FORMAT_STANDBY 5u      /* a second worker follows what remembers something */
 #define CONTROL_FORMAT_GUARD 6u        /* and goes on with that while the pipeline moves to a third one */
 #define CONTROL_FORMAT_SILENT 7u       /* what lives twice does not wait until a silent worker is given up */
+#define CONTROL_FORMAT_AFFINITY 7u     /* an update takes a pipeline to the worker that it newly names */
 
 struct member {
     uint32_t node_id;
