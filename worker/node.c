@@ -218,6 +218,7 @@ static int open_host(struct node *node)
                                     .state_dir = is_set(node->options->state_dir) ? node->options->state_dir : NULL,
                                     .is_state_synced = node->options->state_sync,
                                     .link = node->is_standalone ? HOST_LINK_STANDALONE : HOST_LINK_DOWN,
+                                    .silence_ms = (uint32_t)(node->options->ping_interval_ms * node->options->ping_misses),
                                     .peers = &node->peers,
                                     .metrics = node->metrics,
                                     .events = { .self = node, .on_state = node_on_state,

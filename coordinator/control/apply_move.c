@@ -79,6 +79,7 @@ int apply_migration_finished(struct change *change, const struct command_migrati
 static void has_subscribed(struct change *change, struct instance *instance)
 {
     instance->was_down = false;
+    if (instance_is_former_followed(instance)) standby_end(change, instance, NULL, false);
     program_list_free(&instance->previous);
     instance->has_run = true;
     rollout_running(change, instance);

@@ -91,6 +91,9 @@ bool standby_switch(struct change *change, struct instance *instance, struct wor
 bool standby_stays(const struct change *change, const struct instance *instance, const struct worker *target, enum move_reason reason);
 /* The standby, which is in sync, runs the instance from now on. For who knows that nobody else does; all others ask standby_take_over. */
 void standby_step_in(struct change *change, struct instance *instance, const char *migration_id);
+/* An update ends the standby, as any assignment does. Within the same entry it is put back, if what it follows goes on for the time being. */
+struct standby standby_before_update(const struct instance *instance);                  /* without a worker: there is none to keep */
+void standby_after_update(struct change *change, struct instance *instance, const struct standby *before, const struct worker *source);
 /* Of each pair that the worker is in, the other half goes on. */
 void standby_leave_out(struct change *change, struct worker *worker, uint64_t seed);
 /* What the standby's worker says, and what the current one says about it. */

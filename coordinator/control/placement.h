@@ -64,7 +64,7 @@ void placement_exclude(struct placement *p, const struct worker *worker);
  * unless nobody reaches it: then it is no trouble of the worker. */
 #define PLACEMENT_STEADY_MS 5000u
 #define PLACEMENT_REACHED_MS 30000u
-#define PLACEMENT_COPIES_MAX 2u        /* at a time, of standbys of one worker and to one worker: what runs there has to go on meanwhile */
+#define PLACEMENT_COPIES_MAX 16u       /* at a time, of standbys of one worker and to one worker; of large states a worker copies fewer */
 bool placement_is_recent(const struct placement *p, uint64_t at_ms, uint64_t span_ms);
 /* The connector of the pipeline that is not reached there, as far as is known, though it is elsewhere; NULL: none. */
 const char *placement_unreached(struct placement *p, const struct placement_candidate *candidate, const struct placement_request *request);

@@ -13,16 +13,11 @@ static void look_at_copy(struct planner *p, const struct instance *instance)
         planner_say(p, instance, standby->worker, standby->epoch, RUN_FAILED, "it was not in sync in time");
 }
 
-static bool may_change_soon(const struct instance *instance)
-{
-    return instance->has_left || instance->group->rollout.state == ROLLOUT_ROLLING;
-}
-
 static void look_for_one(struct planner *p, const struct instance *instance)
 {
     struct placement_candidate *source = placement_find(&p->placement, instance->current.worker);
     bool is_busy = source->copies_from >= PLACEMENT_COPIES_MAX || source->is_excluded || source->worker->drain != WORKER_REASON_NONE;
-    if (is_busy || may_change_soon(instance) || !planner_is_past(p, instance->standby.retry_at_ms, 2 * PLANNER_RETRY_MS_MAX)) return;
+    if (is_busy || instance->has_left || !planner_is_past(p, instance->standby.retry_at_ms, 2 * PLANNER_RETRY_MS_MAX)) return;
     if (planner_standby(p, instance)) source->copies_from++;
     else if (instance_spec(instance)->worker_selector.count == 0) source->copies_from = PLACEMENT_COPIES_MAX;       /* the others would look in vain, too */
 }

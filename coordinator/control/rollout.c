@@ -138,6 +138,8 @@ static bool is_in_trouble(const struct instance *instance)
 
 static void update(struct change *change, struct instance *instance)
 {
+    const struct worker *source = instance->current.worker;
+    struct standby standby = standby_before_update(instance);
     if (instance->program != NULL) {
         instance->was_down |= instance->previous.count == 0 && is_in_trouble(instance);
         add_previous(instance);
@@ -149,6 +151,7 @@ static void update(struct change *change, struct instance *instance)
     struct worker *preferred = control_worker(change->c, instance->preferred_worker);
     mem_replace(&instance->preferred_worker, NULL);
     instance_renew(change, instance, preferred);
+    standby_after_update(change, instance, &standby, source);
 }
 
 /* Its worker was lost or restarted, or is stopped for another one, and it is about to run again. */

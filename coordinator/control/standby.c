@@ -4,7 +4,8 @@
  * The log decides. Once the current worker has said that its standby is in sync it publishes nothing that this one does not know, until it is told that
  * the standby is none any more. So if the loss of the current worker comes first in the log, the standby has everything; if the end of the standby does,
  * nobody will look for anything there. What else is assigned ends it, but for a planned move to a third worker: until the source has stopped the standby
- * is next if that dies, and after that if the target says that it did not get what the source had. */
+ * is next if that dies, and after that if the target says that it did not get what the source had. And for an update in
+ * place: it follows what ran before, until the worker asks for its end in order to replace that. */
 #include "common/base/mem.h"
 #include "common/base/rng.h"
 #include "coordinator/control/machine.h"
@@ -38,19 +39,24 @@ static bool may_get_one(const struct instance *instance)
     return is_settled && instance->standby.worker == NULL && !list_is_empty(&instance->standby.wanted);
 }
 
+static void place(struct change *change, struct instance *instance, struct worker *worker)
+{
+    instance->standby.worker = worker;
+    list_append(&worker->standbys, &instance->standby.node);
+    worker->standbys_count++;
+    tell_workers(change, instance);
+    standby_look(change->c, instance);
+}
+
 bool standby_begin(struct change *change, struct instance *instance, struct worker *worker)
 {
     struct standby *standby = &instance->standby;
     if (!may_get_one(instance) || worker == NULL || worker == instance->current.worker) return false;
     if (!worker_takes_work(worker) || worker_load(worker) >= worker->max_pipelines) return false;
-    standby->worker = worker;
     standby->epoch = ++instance->last_epoch;
     standby->seq = 0;
     standby->since_ms = change->cmd->at_ms;
-    list_append(&worker->standbys, &standby->node);
-    worker->standbys_count++;
-    tell_workers(change, instance);
-    standby_look(change->c, instance);
+    place(change, instance, worker);
     return true;
 }
 
@@ -113,7 +119,9 @@ void standby_step_in(struct change *change, struct instance *instance, const cha
 {
     struct worker *worker = instance->standby.worker;
     uint64_t epoch = instance->standby.epoch;
+    bool is_former = instance_is_former_followed(instance);
     release(change, instance);
+    if (is_former) rollout_put_off(change, instance);
     standby_has_taken_over(instance, worker, epoch);
     instance_fail_over(change, instance, worker, epoch, migration_id);
 }
@@ -122,6 +130,7 @@ void standby_step_in(struct change *change, struct instance *instance, const cha
 bool standby_take_over(struct change *change, struct instance *instance, const char *migration_id)
 {
     if (!instance->standby.is_in_sync || instance_is_gone(instance)) return false;
+    if (instance_is_former_followed(instance) && instance_former(instance) == NULL) return false;        /* there is no way back to that */
     standby_step_in(change, instance, migration_id);
     return true;
 }
@@ -153,6 +162,35 @@ bool standby_switch(struct change *change, struct instance *instance, struct wor
     release(change, instance);
     instance_switch(change, instance, target, epoch, reason, migration_id);
     return true;
+}
+
+/* ---- updates ---- */
+
+bool instance_is_former_followed(const struct instance *instance)
+{
+    return instance->standby.worker != NULL && instance->standby.epoch < instance->current.epoch && instance->previous.count > 0;
+}
+
+struct standby standby_before_update(const struct instance *instance)
+{
+    const struct standby *standby = &instance->standby;
+    bool is_in_place = instance->target.worker == NULL && instance->current.program == NULL;
+    bool follows_first = instance_is_former_followed(instance) || instance->status == INSTANCE_RUNNING;
+    if (!standby->is_in_sync || !is_in_place || !follows_first) return (struct standby){ 0 };
+    return (struct standby){ .worker = standby->worker, .epoch = standby->epoch, .seq = standby->seq, .since_ms = standby->since_ms };
+}
+
+void standby_after_update(struct change *change, struct instance *instance, const struct standby *before, const struct worker *source)
+{
+    struct standby *standby = &instance->standby;
+    bool is_in_place = instance->current.worker == source && instance->target.worker == NULL && instance->current.program == NULL;
+    if (change->c->format < CONTROL_FORMAT_UPDATE || before->worker == NULL || !is_in_place || instance_former(instance) == NULL) return;
+    INVARIANT(standby->worker == NULL && before->epoch < instance->current.epoch);
+    standby->epoch = before->epoch;
+    standby->seq = before->seq;
+    standby->since_ms = before->since_ms;
+    standby->is_in_sync = true;
+    place(change, instance, before->worker);
 }
 
 /* ---- a silent worker: a suspicion is enough, for a wrong one costs a switch or a copy, and no state ---- */
@@ -207,7 +245,8 @@ void standby_told(struct change *change, struct instance *instance, const struct
     struct standby *standby = &instance->standby;
     if (!instance_lacks_standby_news(instance, worker, report->epoch, report->standby, report->standby_lost)) return;
     if (report->standby_lost == standby->epoch) {
-        standby_end(change, instance, "it did not answer the worker that it follows", true);
+        if (instance_is_former_followed(instance) && report->error == NULL) standby_end(change, instance, NULL, false);      /* the update is ready */
+        else standby_end(change, instance, "it did not answer the worker that it follows", true);
         return;
     }
     standby->is_in_sync = true;
@@ -239,7 +278,6 @@ const char *instance_standby_obstacle(const struct control *c, const struct inst
     if (!instance_can_remember(instance) || instance->standby.worker != NULL) return NULL;
     if (c->format < CONTROL_FORMAT_STANDBY) return "a coordinator of an older version is a member";
     if (instance->status != INSTANCE_RUNNING) return instance->current.is_running ? "its update waits" : "it does not run";
-    if (instance->group->rollout.state == ROLLOUT_ROLLING) return "its group is being updated";
     if (!has_another_worker(c, instance->current.worker)) return "only one worker";
     return instance->standby.error != NULL ? instance->standby.error : "no other worker has room and the labels for it";
 }

@@ -171,6 +171,7 @@ const struct assignment *instance_next(const struct instance *instance)
 
 struct program_view instance_program_at(const struct instance *instance, uint64_t epoch)
 {
+    if (epoch == instance->standby.epoch && instance_is_former_followed(instance)) return program_view_of(&instance->previous.items[0]);
     bool is_former = instance->current.program != NULL && epoch == instance->current.epoch;
     return is_former ? program_view_of(instance->current.program) : instance_program(instance);
 }

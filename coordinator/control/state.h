@@ -15,7 +15,8 @@
  *  - The word "unhealthy" is part of the apply that ends the last wait for a lost worker; WORKER_SETTLED is only for its time limit.
  *  - Each worker lists its instances in order of assignment, and the snapshot keeps that order: apply walks those lists.
  *  - A standby (standby.c) has an epoch of its own, as the target of a move has: the highest of its instance, but for that of a planned move to
- *    somebody else. There it stays until the target has what it needs: the source may die before that. */
+ *    somebody else. There it stays until the target has what it needs: the source may die before that. And for that of an update on the same
+ *    worker, which replaces nothing before the log has ended the standby (instance_is_former_followed). */
 #pragma once
 
 #include <stdbool.h>
@@ -274,6 +275,7 @@ struct history_event {
 #define CONTROL_FORMAT_STANDBY 5u      /* a second worker follows what remembers something */
 #define CONTROL_FORMAT_GUARD 6u        /* and goes on with that while the pipeline moves to a third one */
 #define CONTROL_FORMAT_SILENT 7u       /* what lives twice does not wait until a silent worker is given up */
+#define CONTROL_FORMAT_UPDATE 7u       /* a standby stays with what ran before an update, until that is replaced */
 #define CONTROL_FORMAT_AFFINITY 7u     /* an update takes a pipeline to the worker that it newly names */
 
 struct member {
@@ -416,6 +418,8 @@ bool instance_target_lacks_state(const struct instance *instance, enum run_state
 bool instance_lacks_standby_news(const struct instance *instance, const struct worker *worker, uint64_t epoch, uint64_t standby, uint64_t standby_lost);
 /* It runs what has a standby in sync, or is a standby itself, of something that does not move or change: COMMAND_WORKER_SILENT would do something. */
 bool worker_is_half_of_a_pair(const struct worker *worker);
+/* Its standby follows what ran before the update that its worker was told to run: the first of `previous`. */
+bool instance_is_former_followed(const struct instance *instance);
 /* So it gets a standby. */
 bool instance_can_remember(const struct instance *instance);
 /* The worker that has what it remembers on its disk, there or not; NULL: none has. Who else runs it begins anew, unless a standby is in sync. */

@@ -17,10 +17,11 @@ byte deaths;                             /* of workers */
 byte doubts;                             /* the coordinators give up a worker that lives */
 byte cuts;                               /* a connection ends by itself: to the broker, or to the standby */
 byte outages;                            /* there is no coordinator for a while */
+byte updates;                            /* the owner gets a new version, which no standby follows */
 byte without;
 inline read_options() {
     c_code { now.inputs = option("INPUTS"); now.deaths = option("DEATHS"); now.doubts = option("DOUBTS"); now.cuts = option("CUTS"); 
-             now.outages = option("OUTAGES"); now.without = option("WITHOUT"); }
+             now.outages = option("OUTAGES"); now.updates = option("UPDATES"); now.without = option("WITHOUT"); }
 }
 #define RULE_HOLD_OUTPUT   (without != 1)    /* outputs wait until the standby has what caused them, */
 #define RULE_HOLD_ACK      (without != 2)    /* acknowledgements, */
@@ -33,6 +34,7 @@ inline read_options() {
 #define RULE_ACK_AGAIN     (without != 9)    /* an input that comes again is acknowledged at once if the standby knows all */
 #define RULE_ALONE         (without != 10)   /* only without any coordinator the owner goes on alone, */
 #define RULE_NOTED         (without != 11)   /* and tells that standby nothing until the log has noted it */
+#define RULE_UPDATE        (without != 12)   /* an update replaces what runs only when the log has ended its standby */
 /* Not rules of the code, but what it counts on. */
 #define ASSUMED_HEARD      (without != 20)   /* coordinators that are back hear of that before they give the owner up */
 #define ASSUMED_CONNECTED  (without != 21)   /* whom the log has given the pipeline has connected before the former owner goes on alone */
@@ -231,7 +233,7 @@ inline stop(x) { printf("%d forgets what it had\n", x); forget(x); if :: session
 #define CAN_FOLLOW(s)   (!is_dead[s] && does[s] == FOLLOWS && told[s] == told[me])
 #define IS_FREE(x)      (!is_dead[x] && current != (x))
 #define IS_FOLLOWED(x)  (follows[0] == x || follows[1] == x || follows[WORKERS - 1] == x)
-#define IS_ALONE(x)     (says_lost[x] && phase[x] == STANDBY_NONE)
+#define IS_ALONE(x)     (says_lost[x] && phase[x] == STANDBY_NONE && RULE_UPDATE)
 #define IS_HEARD(x)     (!says_lost[x] || (IS_ALONE(x) && !ASSUMED_HEARD))
 #define IS_OWNER_HEARD  (!is_away && !is_dead[current] && does[current] == RUNS && standby != NOBODY && told[current] == epoch)
 
@@ -262,6 +264,11 @@ end:
     :: atomic { !is_dead[me] && IS_TOLD(me) && IS_FOLLOWED(me) && cuts > 0 -> cuts--; end_link(me); DONE }
     :: atomic { !is_dead[me] && phase[me] == STANDBY_LOST &&
                 (!RULE_ALONE || (is_away && (current == me || session != me || !ASSUMED_CONNECTED))) -> go_alone(me); DONE }
+    /* an update that is ready: from then on that standby is told nothing. With the rule set_standby does that */
+    :: atomic { !is_dead[me] && phase[me] == STANDBY_IN_SYNC && updates > 0 ->
+        printf("the update of %d is ready\n", me); updates--; says_in_sync[me] = 0; says_lost[me] = 1;
+        if :: RULE_UPDATE :: else -> phase[me] = STANDBY_NONE; release(me, 255) fi;
+        DONE }
     /* as a standby */
     :: atomic { !is_dead[me] && does[me] == FOLLOWS && follows[me] != NOBODY && nempty(records[follows[me]]) -> take_record(me); DONE }
     /* Somebody is left who has the state. */

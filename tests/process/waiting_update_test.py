@@ -8,6 +8,8 @@ from tests.harness.cluster import Broker, Cluster
 from tests.harness.load import Sink, Source, compare
 from tests.harness.process import PATIENCE_S, free_port, wait_until
 from tests.process.conftest import deploy_filters
+from tests.process.standby_test import wait_in_sync
+from tests.process.state_test import PROGRAM, Results, deploy, differences, finish, place
 
 RATE = 500
 STILL_S = PATIENCE_S                     # a failover takes milliseconds, a busy machine seconds; the update would be taken back after 30 s
@@ -115,24 +117,35 @@ def test_an_update_whose_broker_takes_connections_and_says_nothing_stops_nothing
         waiting.end()
 
 
-def test_what_remembers_goes_on_while_its_update_waits():
-    """The update has ended its standby, so nobody answers any more what it tells that one."""
-    program = 'stream Warm = SensorReading.from(mq, topic: "in/0").where(temperature > 50.0).distinct(seq).to(mq, topic: "out/0")\n'
+@pytest.mark.parametrize("victim", ["owner", "standby", "nobody"])
+def test_what_remembers_keeps_its_standby_while_its_update_waits(victim):
+    """Whoever dies meanwhile: the update follows, and every result is that of one worker that never stopped."""
+    program = PROGRAM.replace(")\n", ", qos: 2)\n")
     with Cluster(coordinators=1, workers=2) as cluster:
-        api = cluster.api()
+        api, away = cluster.api(), Broker(cluster.folder, name="away")
 
-        def placement():
-            return api.get("pipeline-groups/g").json["placements"][0]
-        cluster.add_mqtt_connector()
-        api.post("connectors", {"name": "away", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(free_port())}})
-        assert api.post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": program}]}).json["status"] == "running"
-        wait_until(lambda: placement()["standby"]["in_sync"], 30, "the standby")
-        with_copy_too = program + 'stream Copy = Warm.to(away, topic: "copy")\n'
+        def group():
+            return api.get("pipeline-groups/g").json
+
+        def wait_waiting():
+            return wait_until(lambda: "broker 127.0.0.1" in ((at := group()["placements"][0])["error"] or "") and at, 30, "the update to say what it waits for")
+        deploy(cluster, program)
+        cluster.add_mqtt_connector("away", port=str(away.port))
+        results, source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"]).start(RATE)
+        heir, owner = wait_in_sync(cluster), place(cluster)[0]
+        with_copy_too = program + 'stream Copy = In.where(seq < 0).to(away, topic: "copy")\n'
         assert api.put("pipeline-groups/g?wait=0", {"name": "g", "pipelines": [{"name": "p", "source": with_copy_too}]}).status == 200
-        wait_until(lambda: "broker 127.0.0.1" in (placement()["error"] or ""), 10, "the update to say what it waits for")
-        sink, source = Sink(cluster.broker.port, ["out/0"]), Source(cluster.broker.port, ["in/0"])
-        source.publish(100).close()
-        assert sink.wait_distinct(50)
-        sink.close()
-        assert placement()["version"] == 1 and placement()["standby"]["reason"] == "its update waits"
-        assert [v for v in compare(source, sink, {"in/0": "out/0"}).values() if isinstance(v, list)] == [[], [], []]
+        placement = wait_waiting()
+        assert placement["version"] == 1 and placement["standby"] == {"worker_id": heir, "in_sync": True, "reason": None}
+        assert results.wait_distinct(results.distinct() + 20)
+        if victim != "nobody":
+            cluster.worker(owner if victim == "owner" else heir).kill()
+            wait_until(lambda: group()["placements"][0]["standby"]["worker_id"] is None, 30, "the death to be noted")
+            wait_until(lambda: wait_waiting()["worker_id"] == (heir if victim == "owner" else owner), 30, "the update to wait where it runs now")
+            assert results.wait_distinct(results.distinct() + 20)
+        away.start()
+        wait_until(lambda: group()["rollout"]["state"] == "done", 30, "the update to run")
+        assert results.wait_distinct(results.distinct() + 20)
+        assert differences(results.results, finish(source, results)) == []
+        assert cluster.events_of("state_lost") == [] and cluster.events_of("standby_failed") == []
+        away.stop()

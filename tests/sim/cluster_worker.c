@@ -71,7 +71,7 @@ static bool is_replacing(const struct run *run)
 static void report(struct run *run, enum run_state state, bool needs_confirm)
 {
     struct run_report said = { .pipeline_id = run->pipeline_id, .epoch = run->epoch, .state = state, .is_former_running = is_replacing(run),
-                                .error = state == RUN_FAILED ? "broken" : state == RUN_STARTING ? "away" : NULL,
+                                .error = state == RUN_FAILED ? "broken" : state == RUN_STARTING && run->link != LINK_LOST ? "away" : NULL,
                                 .can_remember = run->model->cluster->has_state, .has_state = run->known > 0, .state_lost = run->state_lost,
                                 .standby = run->link == LINK_IN_SYNC ? run->standby : 0, .standby_lost = run->link == LINK_LOST ? run->standby : 0 };
     run->state = state;
@@ -150,7 +150,11 @@ static void on_made(void *arg)
         run->timer = net_timer_start(run->model->loop, 1000, 0, on_made, run);
         return;
     }
-    if (run->is_held) report(run, RUN_PREPARED, false);
+    if (run->standby != 0 && run->standby < run->epoch) {      /* of what ran before: on_confirm follows when it is none any more */
+        run->link = LINK_LOST;
+        run->is_waiting = true;
+        report(run, RUN_STARTING, false);
+    } else if (run->is_held) report(run, RUN_PREPARED, false);
     else take_session(run);
 }
 static void forget(struct run *run)

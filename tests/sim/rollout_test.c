@@ -8,7 +8,7 @@
 static struct cluster *started(uint64_t seed, uint32_t fail_percent)
 {
     struct cluster *cluster =
-        cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = 3, .seed = seed, .fail_percent = fail_percent });
+        cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = 3, .seed = seed, .fail_percent = fail_percent, .has_state = seed % 3 == 2 });
     INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
     sim_run_ms(cluster->sim, 1000);
     INVARIANT(cluster_deploy(cluster, "g", PIPELINES));

@@ -26,6 +26,7 @@ struct data_thread {
     struct rng rng;                      /* jitter; data thread only */
     struct list connect_queue;           /* of struct connect_turn */
     uint32_t connects;                   /* attempts under way */
+    uint32_t large_copies;               /* of states, for standbys: under way */
     struct list gates;                   /* of brokers: see broker_gate.h */
     bool is_giving;                      /* turns: on_turn may end or request one */
     bool is_running;

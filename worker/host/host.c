@@ -61,6 +61,7 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
     host->files = options->files;
     host->peers = options->peers;
     host->link = options->link;
+    host->silence_ms = options->silence_ms == 0 ? 1000 : options->silence_ms;
     host->metrics = options->metrics;
     host->events = options->events;
     list_init(&host->stopped);
@@ -165,7 +166,8 @@ static void entry_remember(struct entry *entry)
 static void entry_open_next(struct entry *entry)
 {
     entry_stop_reaching(entry);
-    if (entry->follower != NULL || entry_awaits_state(entry)) return;
+    if (entry_asks_to_end_standby(entry)) entry_set_state(entry, RUN_STARTING, NULL, NULL, false);
+    if (entry->former_standby != 0 || entry->follower != NULL || entry_awaits_state(entry)) return;
     struct instance *instance = entry->next;
     struct host *host = entry->host;
     entry_drop_state(entry);             /* from here on it is of the past */
@@ -302,9 +304,7 @@ static void entry_take_spec(struct entry *entry, const struct run_assignment *sp
     entry->is_stopped = false;
     entry->is_held = spec->is_held;
     entry->is_standby = spec->is_standby;
-    entry->standby = entry->standby_lost = 0;
-    entry->told_standby = spec->standby.epoch;
-    mem_replace(&entry->told_standby_url, spec->standby.url);
+    entry_take_standby(entry, &spec->standby);
     entry->must_reach = spec->must_reach;
     entry->is_draining = spec->is_draining;
     entry->is_drained = false;

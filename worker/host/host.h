@@ -45,6 +45,7 @@ struct host_options {
     const char *state_dir;               /* copied; what pipelines remember survives the process there; NULL: it does not */
     bool is_state_synced;                /* it is on the disk before anything leaves: a power cut costs nothing */
     enum host_link link;                 /* at first */
+    uint32_t silence_ms;                 /* a standby that answers nothing for so long is given up; 0: a second */
     const struct vpl_files *files;       /* that programs may import, or NULL; borrowed, used on the thread pool */
     const struct tls_files *peers;       /* for connections to other workers; borrowed until host_close is done; NULL: those of the system */
     bool is_local;                       /* `perun run`: console and file sinks are allowed, client_id is used as it is */

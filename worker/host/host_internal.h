@@ -30,6 +30,7 @@ struct host {
     const struct vpl_files *files;
     const struct tls_files *peers;
     enum host_link link;
+    uint32_t silence_ms;
     struct metrics *metrics;
     struct host_events events;
     struct map entries;                  /* pipeline_id -> struct entry, in order of first start */
@@ -99,6 +100,7 @@ struct entry {                           /* one pipeline_id; stays for a while a
     struct follower *follower;           /* host_standby.c: and does; NULL: it does not */
     uint64_t told_standby;               /* epoch of the one that follows this one, */
     char *told_standby_url;
+    uint64_t former_standby;             /* as the coordinators say, it follows what an update is to replace; 0: none does */
     uint64_t standby, standby_lost;      /* as in run_report */
     uint64_t started_wall_ms;
     uint32_t thread_index;
@@ -147,6 +149,7 @@ void host_making_close(struct host *host, void (*on_closed)(struct host *host));
 /* host_reach.c */
 void entry_replace(struct entry *entry);                 /* entry_replace_now, once the brokers that `next` adds are there */
 void entry_prepare(struct entry *entry);                 /* held: RUN_PREPARED, once its brokers are there if they must be */
+void entry_look_reached(struct entry *entry);            /* former_standby has ended */
 void entry_stop_reaching(struct entry *entry);           /* `next` or `instance` are about to go */
 void entry_say_waiting(struct entry *entry);             /* `reaching`: what `next` waits for, and whether `instance` may connect again */
 
@@ -164,6 +167,8 @@ void host_savepoint_close(struct host *host, void (*on_closed)(struct host *host
 /* host_standby.c */
 void entry_drop_next(struct entry *entry);               /* it is not wanted any more */
 void entry_stop_following(struct entry *entry);          /* nobody is told any more that something is known here; entry_go_on follows */
+void entry_take_standby(struct entry *entry, const struct run_standby *standby);      /* of a new epoch */
+bool entry_asks_to_end_standby(struct entry *entry);     /* `next` may not run yet: the next report says so, entry_look_reached follows */
 void entry_tell_standby(struct entry *entry);            /* its instance, who follows it */
 void entry_on_standby(struct entry *entry, const struct instance_report *report);
 

@@ -98,6 +98,10 @@ static bool is_connected_to(const struct instance *instance, const char *address
 }
 static void go_on(struct entry *entry)
 {
+    if (entry_asks_to_end_standby(entry)) {
+        entry_say_waiting(entry);
+        return;
+    }
     entry_stop_reaching(entry);
     if (entry->is_held) entry_set_state(entry, RUN_PREPARED, NULL, NULL, false);
     else entry_replace_now(entry);
@@ -119,17 +123,23 @@ static void try_next(struct reaching *r)
     }
     go_on(entry);
 }
-static void begin(struct entry *entry)
+static void begin(struct entry *entry, uint32_t first_lane)
 {
     struct reaching *r = mem_zalloc(sizeof *r);
     r->entry = entry;
+    r->lane = first_lane;
     entry->reaching = r;
     (void)uv_timer_init(entry->host->control_loop, &r->again);
     try_next(r);
 }
+void entry_look_reached(struct entry *entry)
+{
+    if (entry->reaching != NULL && entry->reaching->lane == entry->next->lanes_count) go_on(entry);
+    else if (entry->instance == NULL) entry_release(entry);
+}
 void entry_prepare(struct entry *entry)
 {
-    if (entry->must_reach) begin(entry);
+    if (entry->must_reach) begin(entry, 0);
     else go_on(entry);
 }
 
@@ -142,6 +152,6 @@ static bool runs(const struct instance *instance)
 }
 void entry_replace(struct entry *entry)
 {
-    if (entry->next == NULL || entry->is_instance_closing || entry->is_held || !runs(entry->instance)) entry_replace_now(entry);
-    else begin(entry);
+    if (entry->next == NULL || entry->is_instance_closing || entry->is_held) entry_replace_now(entry);
+    else begin(entry, runs(entry->instance) ? 0 : entry->next->lanes_count);
 }

@@ -16,18 +16,20 @@ struct standby_task {
     struct instance *instance;
     uint64_t epoch;
     char *url;
+    uint32_t silence_ms;
 };
 static void on_standby_task(struct thread_task *task)
 {
     struct standby_task *told = container_of(task, struct standby_task, task);
-    instance_set_standby(told->instance, told->epoch, told->url);
+    instance_set_standby(told->instance, told->epoch, told->url, told->silence_ms);
     free(told->url);
     free(told);
 }
-/* Of an update that waits: what it is to replace goes on alone, for the update has ended its standby. Unless another worker has run it since. */
+/* What an update is to replace goes on alone, unless its standby has stayed. Or another worker has run it since. */
 static bool goes_on_alone(const struct entry *entry)
 {
-    return entry->instance->epoch != entry->epoch && entry->instance->epoch == entry->origin.epoch;
+    return entry->instance->epoch != entry->epoch && entry->instance->epoch == entry->origin.epoch &&
+           (entry->former_standby == 0 || entry->told_standby == 0);
 }
 void entry_tell_standby(struct entry *entry)
 {
@@ -36,18 +38,41 @@ void entry_tell_standby(struct entry *entry)
     if (!is_alone && entry->instance->epoch != entry->epoch) return;
     struct standby_task *task = mem_zalloc(sizeof *task);
     *task = (struct standby_task){ .task.run = on_standby_task, .instance = entry->instance, .epoch = is_alone ? 0 : entry->told_standby,
-                                   .url = is_alone || entry->told_standby_url == NULL ? NULL : mem_strdup(entry->told_standby_url) };
+                                   .url = is_alone || entry->told_standby_url == NULL ? NULL : mem_strdup(entry->told_standby_url),
+                                   .silence_ms = entry->host->silence_ms };
     data_thread_post(entry->instance->thread, &task->task);
+}
+static void note_standby(struct entry *entry, const struct run_standby *standby)
+{
+    entry->told_standby = standby->epoch;
+    mem_replace(&entry->told_standby_url, standby->url);
+    entry->standby = entry->standby_lost = entry->former_standby = 0;
+}
+/* One of an earlier epoch has stayed with what ran before this update: all that is known of it still holds. */
+void entry_take_standby(struct entry *entry, const struct run_standby *standby)
+{
+    if (standby->epoch != 0 && standby->epoch < entry->epoch) entry->former_standby = standby->epoch;
+    else note_standby(entry, standby);
+}
+/* It could be given the pipeline behind the back of the update. */
+bool entry_asks_to_end_standby(struct entry *entry)
+{
+    if (entry->former_standby == 0) return false;
+    entry->standby = 0;
+    entry->standby_lost = entry->former_standby;
+    entry->has_news = true;
+    return true;
 }
 void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *standby)
 {
     struct entry *entry = host_entry(host, pipeline_id);
-    if (entry == NULL || entry->epoch != epoch || entry->is_stopped || entry->told_standby == standby->epoch) return;
+    if (entry == NULL || entry->epoch != epoch || entry->is_stopped) return;
+    bool ends_former = entry->former_standby != 0 && standby->epoch != entry->former_standby;
+    if (!ends_former && (entry->told_standby == standby->epoch || entry->former_standby != 0)) return;
     if (standby->epoch != 0 && standby->epoch == entry->standby_lost) return;      /* the pipeline went on without it, and they have not noted that yet */
-    entry->told_standby = standby->epoch;
-    mem_replace(&entry->told_standby_url, standby->url);
-    entry->standby = entry->standby_lost = 0;
+    note_standby(entry, standby);
     entry_tell_standby(entry);
+    if (ends_former) entry_look_reached(entry);
 }
 void entry_on_standby(struct entry *entry, const struct instance_report *report)
 {

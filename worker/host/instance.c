@@ -551,7 +551,7 @@ static void on_closed(void *self)
 void instance_close(struct instance *instance, enum connection_close how)
 {
     if (instance->is_closing) return;
-    if (!instance->is_handed_over) instance_set_standby(instance, 0, NULL);      /* nobody goes on with what is held */
+    if (!instance->is_handed_over) instance_set_standby(instance, 0, NULL, 0);   /* nobody goes on with what is held */
     instance->is_closing = true;
     instance->how = how;
     if (instance->standby != NULL) standby_flush(instance);

@@ -15,11 +15,11 @@
 #define AGAIN_FIRST_MS 20u               /* the other one has just been told, and compiles */
 #define AGAIN_MAX_MS 2000u
 #define HANDSHAKE_MS 2000u
-#define SILENCE_MS 1000u                 /* without an answer while something waits for it */
 #define LAST_LOOK_MS 50u
 #define COPY_SILENCE_MS 30000u           /* while it reads a large state */
 #define ALONE_MS 5000u                   /* between two looks whether there are coordinators at all */
 #define NEARLY_THERE 256u                /* records behind: from here on it keeps up */
+#define LARGE_COPIES_MAX 2u              /* of a thread at a time: each needs the memory once more */
 #define PIECE_BYTES (256u << 10)         /* of a large state: other pipelines have their turn in between */
 #define GATHER_MS 5u                     /* what no result waits for goes with the next one that does, or after so long, */
 #define GATHER_ACKS 8u                   /* or when so many inputs wait: a broker has 20 under way, as a rule */
@@ -39,6 +39,7 @@ struct standby {
     struct instance *instance;
     uint64_t epoch;
     char *url;
+    uint32_t silence_ms;                 /* without an answer while something waits for it */
     enum standby_phase phase;
     struct tcp_link *link;
     struct tls_context *tls;
@@ -59,6 +60,7 @@ struct standby {
     struct memory_copy *copy;            /* of a large state, under way; NULL: none is */
     struct bytes_buffer state, later;    /* that copy, going out in pieces, and what was told since it was made */
     size_t state_from;
+    bool has_turn;                       /* it counts in data_thread.large_copies */
     struct bytes_buffer held;            /* of struct held, each with its bytes */
     size_t held_from;
     uint32_t held_count;
@@ -226,6 +228,8 @@ static void drop_copy(struct standby *s)
     memory_copy_forget(s->copy);
     s->copy = NULL;
     s->state_from = 0;
+    s->instance->thread->large_copies -= s->has_turn;
+    s->has_turn = false;
     memory_free_aside(&s->instance->thread->loop, &s->state);
     bytes_buffer_free(&s->later);
 }
@@ -284,7 +288,7 @@ static void watch(struct standby *s)
 {
     if (s->known == s->sent || uv_is_active((uv_handle_t *)&s->timer)) return;
     s->looked_at = s->known;
-    (void)uv_timer_start(&s->timer, on_silence_timer, s->phase == STANDBY_COPYING ? COPY_SILENCE_MS : SILENCE_MS, 0);
+    (void)uv_timer_start(&s->timer, on_silence_timer, s->phase == STANDBY_COPYING ? COPY_SILENCE_MS : s->silence_ms, 0);
 }
 static void on_last_look(uv_timer_t *timer)
 {
@@ -375,6 +379,7 @@ static void send_piece(struct standby *s)
 }
 static void copy_at_once(struct standby *s)
 {
+    drop_copy(s);
     s->sent = 1;
     s->hash = s->instance->outputs_hash = 0;
     following_begin(s->instance, tcp_link_out(s->link));
@@ -386,7 +391,6 @@ static void on_copied(void *self, struct bytes_buffer *bytes)
     struct standby *s = self;
     s->copy = NULL;
     if (bytes == NULL) {
-        drop_copy(s);
         copy_at_once(s);
         return;
     }
@@ -459,8 +463,21 @@ static bool has_former_sessions(const struct instance *instance)
         if (instance->lanes[i].is_former && instance->lanes[i].phase != LANE_CLOSED) return true;
     return false;
 }
+static bool takes_turn(struct standby *s)
+{
+    struct data_thread *thread = s->instance->thread;
+    if (pipeline_memory_bytes(s->instance->pipeline) < MEMORY_SMALL_BYTES) return true;
+    s->has_turn = thread->large_copies < LARGE_COPIES_MAX;
+    thread->large_copies += s->has_turn;
+    return s->has_turn;
+}
 static void dial(struct standby *s)
 {
+    if (!takes_turn(s)) {
+        s->phase = STANDBY_WAITING;
+        (void)uv_timer_start(&s->timer, on_again_timer, AGAIN_FIRST_MS, 0);
+        return;
+    }
     struct url url;
     const struct tls_files *files = s->instance->peers;
     s->phase = STANDBY_DIALLING;
@@ -507,7 +524,7 @@ void standby_flush(struct instance *instance)
 }
 
 /* ---- life ------------------------------------------------------------------------------------------------------------------- */
-void instance_set_standby(struct instance *instance, uint64_t epoch, const char *url)
+void instance_set_standby(struct instance *instance, uint64_t epoch, const char *url, uint32_t silence_ms)
 {
     struct standby *s = instance->standby;
     if (instance->is_closing || (s == NULL ? 0 : s->epoch) == epoch) return;
@@ -520,6 +537,7 @@ void instance_set_standby(struct instance *instance, uint64_t epoch, const char 
     drop_link(s);
     s->phase = STANDBY_NONE;
     s->epoch = epoch;
+    s->silence_ms = silence_ms;
     s->failures = 0;
     s->is_refusal_told = false;
     mem_replace(&s->url, url);

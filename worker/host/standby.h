@@ -7,7 +7,7 @@
 #include "worker/host/instance.h"
 
 /* The coordinators' word, which may be repeated. Epoch 0: there is none, and the instance is alone. */
-void instance_set_standby(struct instance *instance, uint64_t epoch, const char *url);
+void instance_set_standby(struct instance *instance, uint64_t epoch, const char *url, uint32_t silence_ms);
 void standby_close(struct instance *instance);           /* what is held becomes `owed`, or leaves if nobody will take over */
 
 /* ---- for the data path; all but standby_is_holding only if instance->standby is there ---- */

@@ -1,4 +1,6 @@
 /* A second worker for what remembers something: who it is, when it takes over, and when it does not. */
+#include <stdio.h>
+
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
@@ -273,14 +275,57 @@ TEST(a_copy_that_takes_too_long_is_given_up)
     end(&w);
 }
 
-TEST(an_update_and_a_move_end_it)
+static void begin_updating(struct world *w)
+{
+    begin_in_sync(w);
+    CHECK_INT(world_put(w, "{'name':'g','pipelines':[{'name':'p0','source':'t'}]}", NULL), 0);
+    CHECK_INT(world_waits_to_replace(w, "w1", "g", "p0", 3, "away"), 0);
+    CHECK_STR(world_show(w, "p0"), "p0 Deploying w1@3+w2@2");
+    CHECK(strcmp(instance_program_at(world_instance(w, "p0"), 2).pipeline->source, "t") != 0);
+}
+
+TEST(it_goes_on_with_what_ran_before_an_update_that_waits)
 {
     struct world w;
-    begin_in_sync(&w);
-    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'t'}]}", NULL), 0);
-    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3");
-    CHECK_STR(world_plan(&w), "");
+    begin_updating(&w);
+    world_close(&w, "w1");
+    CHECK_INT(world_run(&w), 1);
+    CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@3>w2@2");
+    CHECK(strcmp(instance_program_at(world_instance(&w, "p0"), 2).pipeline->source, "t") != 0);
+    CHECK_INT(world_remembers(&w, "w2", world_instance(&w, "p0"), 2, 0, 0), 0);
+    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w2@4");
+    CHECK_STR(instance_program_at(world_instance(&w, "p0"), 4).pipeline->source, "t");
     end(&w);
+}
+
+TEST(an_update_that_is_ready_ends_it)
+{
+    struct world w;
+    begin_updating(&w);
+    CHECK_INT(world_says(&w, "p0", 0, 2), 0);
+    CHECK_STR(world_events(&w), "placement_running");
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w1@3");
+    end(&w);
+}
+
+TEST(who_has_had_its_turn_in_an_update_gets_one_while_the_others_have_not)
+{
+    struct world w;
+    world_init(&w);
+    CHECK_INT(world_join(&w, "w1", 1), 0);
+    CHECK_INT(world_deploy(&w, 2), 0);
+    world_settle(&w);
+    CHECK_INT(world_join(&w, "w2", 1), 0);
+    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'t'},{'name':'p1','source':'t'}]}", NULL), 0);
+    CHECK_INT(world_says(&w, "p0", 0, 0), 0);
+    CHECK_STR(world_show(&w, "p1"), "p1 Deploying w1@2");
+    CHECK_STR(world_plan(&w), "ASSIGNED p0@3>w2 standby\n");
+    end(&w);
+}
+
+TEST(a_drain_switches_to_it)
+{
+    struct world w;
     begin_in_sync(&w);
     CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
     CHECK_INT(world_run(&w), 1);
@@ -459,16 +504,20 @@ TEST(it_is_in_another_zone_if_there_is_one)
 TEST(few_are_copied_at_a_time)
 {
     struct world w;
-    char name[] = "p0";
+    char name[8];
     world_init(&w);
     CHECK_INT(world_join(&w, "w1", 1), 0);
-    CHECK_INT(world_deploy(&w, 5), 0);
-    for (; name[1] < '5'; name[1]++) CHECK_INT(world_says(&w, name, 0, 0), 0);
-    for (uint32_t i = 2; i <= 4; i++) CHECK_INT(world_join(&w, (char[]){ 'w', (char)('0' + i), '\0' }, 1), 0);
-    CHECK_STR(world_plan(&w), "ASSIGNED p0@2>w2 standby p1@2>w3 standby\n");
+    CHECK_INT(world_deploy(&w, 20), 0);
+    for (unsigned i = 0; i < 20; i++) {
+        (void)snprintf(name, sizeof name, "p%u", i);
+        CHECK_INT(world_says(&w, name, 0, 0), 0);
+    }
+    for (uint32_t i = 2; i <= 3; i++) CHECK_INT(world_join(&w, (char[]){ 'w', (char)('0' + i), '\0' }, 1), 0);
     CHECK_INT(world_run(&w), 1);
+    CHECK_INT(control_worker(w.control, "w2")->standbys_count, 8);
+    CHECK_INT(control_worker(w.control, "w3")->standbys_count, 8);
     CHECK_INT(world_says(&w, "p0", 2, 0), 0);
-    CHECK_STR(world_plan(&w), "ASSIGNED p2@2>w4 standby\n");
+    CHECK_STR(world_plan(&w), "ASSIGNED p16@2>w2 standby\n");
     end(&w);
 }
 
