@@ -155,6 +155,13 @@ static bool has_forerunner(const struct search *s)
     return worker_unreached_at_ms(s->here, s->instance, s->waiting->connector) >= s->waiting->since_ms;
 }
 
+/* A try ends the standby of what runs before an update, and as a rule the broker is away for all: that is left to the last third of its time. */
+static bool may_try(const struct search *s)
+{
+    uint64_t stuck_ms = s->planner->in->policy->stuck_ms;
+    return !instance_is_former_followed(s->instance) || planner_is_past(s->planner, s->instance->rolled_at_ms + stuck_ms * 2 / 3, 2 * stuck_ms);
+}
+
 static void move(const struct search *s, bool is_due)
 {
     struct planner *p = s->planner;
@@ -164,7 +171,7 @@ static void move(const struct search *s, bool is_due)
         is_due |= has_forerunner(s);
     } else {
         (void)mark(s, may_go, is_worth_a_try);
-        is_due = is_due && goes_first(p, s->instance, s->here, s->waiting->connector);
+        is_due = is_due && may_try(s) && goes_first(p, s->instance, s->here, s->waiting->connector);
     }
     if (is_due) planner_move_among(p, planner_moves(p), s->instance, may_go, s->waiting->connector);
     free(may_go);

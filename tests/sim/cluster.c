@@ -21,7 +21,7 @@ struct cluster *cluster_new(const struct cluster_options *options)
                                                  .workers = options->workers,
                                                  .seed = options->seed,
                                                  .app = &cluster_app,
-                                                 .model = &cluster_worker,
+                                                 .model = options->model == NULL ? &cluster_worker : options->model,
                                                  .arg = cluster,
                                                  .snapshot_threshold = options->snapshot_threshold,
                                                  .tick_ms = 50});
@@ -89,11 +89,11 @@ static void *leader_app(struct cluster *cluster)
     return sim_app(cluster->sim, sim_leader(cluster->sim));
 }
 
-static struct spec *spec_of(const char *name, uint32_t pipelines)
+static struct spec *spec_of(const char *name, uint32_t pipelines, const char *source)
 {
     struct text_builder json = { 0 }, why = { 0 };
     text_append_format(&json, "{\"name\":\"%s\",\"pipelines\":[", name);
-    for (uint32_t i = 0; i < pipelines; i++) text_append_format(&json, "%s{\"name\":\"p%u\",\"source\":\"s\"}", i == 0 ? "" : ",", i);
+    for (uint32_t i = 0; i < pipelines; i++) text_append_format(&json, "%s{\"name\":\"p%u\",\"source\":\"%s\"}", i == 0 ? "" : ",", i, source);
     text_append_cstr(&json, "]}");
     struct json *body = NULL;
     struct json_error where;
@@ -135,21 +135,26 @@ static uint64_t program_of(const struct control *c, const struct instance *insta
     return hash;
 }
 
+bool cluster_put(struct cluster *cluster, const char *name, uint32_t pipelines, const char *source)
+{
+    void *app = leader_app(cluster);
+    if (app == NULL) return false;
+    struct spec *spec = spec_of(name, pipelines, source);
+    struct plan_input in = cluster_node_plan_input(app);
+    const struct group *group = control_group(in.control, name);
+    uint32_t unplaced;
+    (void)!cluster_node_propose(app, plan_group_put(&in, spec, NULL, NULL, group, group == NULL ? VERSION_CREATE : VERSION_UPDATE, &unplaced));
+    spec_free(spec);
+    return true;
+}
+
 bool cluster_deploy(struct cluster *cluster, const char *name, uint32_t pipelines)
 {
-    struct spec *spec = spec_of(name, pipelines);
-    bool is_there = false;
-    for (uint32_t attempt = 0; attempt < 20 && !is_there; attempt++) {
-        void *app = leader_app(cluster);
-        if (app == NULL) break;
-        struct plan_input in = cluster_node_plan_input(app);
-        uint32_t unplaced;
-        (void)!cluster_node_propose(app, plan_group_put(&in, spec, NULL, NULL, NULL, VERSION_CREATE, &unplaced));
+    for (uint32_t attempt = 0; attempt < 20 && cluster_put(cluster, name, pipelines, "s"); attempt++) {
         sim_run_ms(cluster->sim, 200);
-        is_there = control_group(cluster_state(cluster), name) != NULL;
+        if (control_group(cluster_state(cluster), name) != NULL) return true;
     }
-    spec_free(spec);
-    return is_there;
+    return false;
 }
 
 bool cluster_drain(struct cluster *cluster, const char *worker)

@@ -44,12 +44,15 @@ struct cluster_options {
     uint32_t fail_percent;
     bool has_state;
     uint32_t snapshot_threshold;         /* 0: default */
+    const struct sim_model *model;       /* of workers; NULL: cluster_worker */
 };
 
 struct cluster *cluster_new(const struct cluster_options *options);
 void cluster_free(struct cluster *cluster);
 /* Proposes a group `name` with pipelines p0.. on the leader until it is there. False after 10 s. */
 bool cluster_deploy(struct cluster *cluster, const char *name, uint32_t pipelines);
+/* Proposes that once, or the next version of the group, with this program. */
+bool cluster_put(struct cluster *cluster, const char *name, uint32_t pipelines, const char *source);
 /* A spare coordinator is to join the group, or a member to leave it. */
 bool cluster_change_members(struct cluster *cluster, uint32_t node, bool is_added);
 /* Starts draining a worker, on the leader. */

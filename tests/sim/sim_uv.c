@@ -1,4 +1,4 @@
-/* The part of libuv that raft/ uses, on virtual time. The program of the simulation has these functions itself, so the library's are not called.
+/* The part of libuv that raft/ and workers use, on virtual time. The program of the simulation has these functions itself, so the library's are not called.
  * What runs in a thread of the pool takes a while of the disk, and then happens at once. */
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -63,6 +63,18 @@ int uv_timer_start(uv_timer_t *timer, uv_timer_cb fn, uint64_t after_ms, uint64_
     timer->repeat = repeat_ms;
     timer->u.reserved[0] = wire_call(wire_loop_of(timer->loop), after_ms, true, on_timer, timer);
     return 0;
+}
+
+int uv_is_active(const uv_handle_t *timer)
+{
+    INVARIANT(timer->type == UV_TIMER);
+    return timer->u.reserved[0] != NULL;
+}
+
+uint64_t uv_now(const uv_loop_t *loop)
+{
+    (void)loop;
+    return wire_sim()->now_ms;
 }
 
 /* ---- the end of a turn ---- */
@@ -205,11 +217,21 @@ int uv_tcp_nodelay(uv_tcp_t *handle, int is_wanted)
     return 0;
 }
 
-/* Only the socket's patience counts here. */
+int uv_fileno(const uv_handle_t *handle, uv_os_fd_t *fd)
+{
+    (void)handle, (void)fd;
+    return UV_EBADF;
+}
+
+/* Of a real socket only its patience counts here. */
 int uv_tcp_open(uv_tcp_t *handle, uv_os_sock_t fd)
 {
     struct tcp *tcp = tcp_of((uv_handle_t *)handle);
     socklen_t length = sizeof tcp->patience_ms;
+    if (fd >= WIRE_FIRST_FD) {
+        attach(tcp, wire_stream_at(fd - WIRE_FIRST_FD));
+        return 0;
+    }
     (void)getsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &tcp->patience_ms, &length);
     (void)close(fd);
     return 0;
@@ -271,6 +293,12 @@ int uv_read_start(uv_stream_t *stream, uv_alloc_cb alloc, uv_read_cb read)
     stream->alloc_cb = alloc;
     stream->read_cb = read;
     tcp_of((uv_handle_t *)stream)->is_reading = true;
+    return 0;
+}
+
+int uv_read_stop(uv_stream_t *stream)
+{
+    tcp_of((uv_handle_t *)stream)->is_reading = false;
     return 0;
 }
 

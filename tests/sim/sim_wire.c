@@ -82,6 +82,7 @@ struct virtual_loop *wire_loop_new(void)
 
 struct virtual_loop *wire_loop_of(const uv_loop_t *loop)
 {
+    if (loop->data != NULL) return loop->data;       /* of a data thread */
     return container_of(container_of((uv_loop_t *)(uintptr_t)loop, struct net_loop, uv), struct virtual_loop, loop);
 }
 
@@ -153,6 +154,12 @@ bool wire_end_one(struct virtual_loop *loop)
         return true;
     }
     return false;
+}
+
+void wire_end_first_timer(struct virtual_loop *loop)
+{
+    INVARIANT(!list_is_empty(&loop->calls));
+    make_call(container_of(loop->calls.next, struct wire_call, node));
 }
 
 /* ---- streams ---- */

@@ -1,5 +1,5 @@
 /* What a kernel gives to a process, on virtual time: a loop to be called from, ports, and byte streams. sim_net makes common/net of it, and
- * sim_uv the part of libuv that raft/ uses.
+ * sim_uv the part of libuv that raft/ and workers use.
  *
  * A stream is TCP: nothing of it is lost or overtakes. What is cut arrives when it is healed; what a stopped process is sent waits for it, and
  * a connection to it opens all the same, because kernels do that; the streams of a dead process end. */
@@ -37,6 +37,7 @@ struct wire_call *wire_call(struct virtual_loop *loop, uint64_t after_ms, bool i
 void wire_take_back(struct wire_call **call);
 /* Of a dead process: makes the next call; false: there is none. */
 bool wire_end_one(struct virtual_loop *loop);
+void wire_end_first_timer(struct virtual_loop *loop);                /* the one that was set first, though it is not due */
 
 /* ---- what happens at the end of each turn of a loop ---- */
 struct wire_prepare {
@@ -71,6 +72,7 @@ void wire_send(struct wire_stream *stream, const void *data, size_t length, bool
 void wire_close(struct wire_stream *stream);
 bool wire_is_stuck(const struct wire_stream *stream);                /* what it sent waits for a cut network */
 struct wire_stream *wire_stream_at(int at);
+#define WIRE_FIRST_FD (1 << 24)          /* for uv_tcp_open: this and `at` stand for a stream */
 
 struct wire_port {
     struct list node;

@@ -298,6 +298,17 @@ TEST(it_goes_on_with_what_ran_before_an_update_that_waits)
     end(&w);
 }
 
+TEST(an_update_that_waits_is_tried_elsewhere_only_towards_the_end_of_its_time)
+{
+    struct world w;
+    begin_updating(&w);
+    world_pass(&w, 19999);
+    CHECK_STR(world_plan(&w), "");
+    world_pass(&w, 1);
+    CHECK_STR(world_plan(&w), "ASSIGNED p0@4>w3 connector_failure\n");
+    end(&w);
+}
+
 TEST(an_update_that_is_ready_ends_it)
 {
     struct world w;

@@ -1,0 +1,287 @@
+/* A broker of MQTT 5 with one session that is kept, the devices that feed it, and the judge of what comes back (whole.h). Input n has the number n. */
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "common/base/mem.h"
+#include "common/json/value.h"
+#include "tests/sim/cluster.h"
+#include "tests/sim/sim_wire.h"
+#include "tests/sim/whole.h"
+#include "worker/mqtt/codec.h"
+
+#define WINDOW 20u                       /* of each direction */
+
+struct client {
+    struct list node;
+    struct whole_broker *broker;
+    struct wire_stream *stream;
+    struct bytes_buffer in;
+};
+struct input {                           /* sent, and not acknowledged */
+    uint64_t number;
+    uint16_t id;
+};
+struct result {                          /* received, and not released */
+    uint16_t id;                         /* 0: the place is free */
+    struct bytes_buffer payload;
+};
+struct whole_broker {
+    struct cluster *cluster;
+    struct net_loop *loop;
+    struct net_timer *devices;
+    struct wire_port port;
+    struct list clients;
+    struct client *holder;               /* of the session; NULL: nobody is connected */
+    bool has_session, is_subscribed, reuses_ids, has_load;
+    uint64_t sent;                       /* inputs, for the first time */
+    uint16_t last_id;
+    struct input inputs[WINDOW];
+    uint32_t inputs_count;
+    struct result results[WINDOW];
+    uint64_t times;                      /* of the last result that was passed on */
+    struct whole_counts counts;
+};
+
+/* ---- what must be true ---- */
+static void require(const struct whole_broker *b, bool is_true, const char *what, uint64_t number)
+{
+    char sentence[160];
+    if (is_true) return;
+    (void)snprintf(sentence, sizeof sentence, "%s (number %" PRIu64 ", %" PRIu64 " results so far)", what, number, b->counts.results);
+    sim_violation(wire_sim(), sentence);
+}
+/* A worker may have been told what only one coordinator has applied yet. */
+static const struct control *newest_state(const struct cluster *cluster)
+{
+    const struct control *newest = NULL;
+    for (uint32_t i = 1; i <= cluster->coordinators; i++) {
+        const struct control *c = sim_app(wire_sim(), i) == NULL ? NULL : cluster_node_control(sim_app(wire_sim(), i));
+        if (c != NULL && (newest == NULL || c->applied_index > newest->applied_index)) newest = c;
+    }
+    return newest;
+}
+static void require_known_by(const struct whole_broker *b, const struct instance *instance, const struct worker *worker, uint64_t epoch, uint64_t number)
+{
+    const void *process = sim_model(wire_sim(), worker->id);
+    uint64_t made;
+    if (process == NULL || !whole_worker_made(process, instance->pipeline_id, epoch, &made)) return;
+    require(b, made >= number, "the standby lacks an input that the outside has seen", number);
+}
+static void require_known(const struct whole_broker *b, uint64_t number)
+{
+    const struct control *c = newest_state(b->cluster);
+    const struct group *group = c == NULL ? NULL : control_group(c, "g");
+    if (group == NULL) return;
+    const struct instance *instance = group->instances.items[0];
+    bool is_promoted = instance->target.worker != NULL && (instance->target_follows || instance->ran_epoch == instance->target.epoch);
+    if (is_promoted) require_known_by(b, instance, instance->target.worker, instance->target.epoch, number);
+    if (instance->standby.is_in_sync && !instance_is_gone(instance)) require_known_by(b, instance, instance->standby.worker, instance->standby.epoch, number);
+}
+static uint64_t field_of(struct bytes payload, const char *name)
+{
+    struct json *object;
+    struct json_error where;
+    INVARIANT(json_parse(&object, text_slice((const char *)payload.data, payload.length), &where) == 0);
+    uint64_t value = json_u64_or(object, name, 0);
+    json_free(object);
+    return value;
+}
+static void pass_on(struct whole_broker *b, struct bytes payload)
+{
+    uint64_t number = field_of(payload, "n");
+    require(b, number > b->counts.results, "a result is passed on twice", number);
+    require(b, number == b->counts.results + 1, "a result is missing, or comes too early", number);
+    require(b, field_of(payload, "total") == number * (number + 1) / 2, "an input is missing in the state, or counts twice", number);
+    require(b, field_of(payload, "times") == b->times + field_of(payload, "at"), "the state does not remember what was published", number);
+    b->times = field_of(payload, "times");
+    b->counts.results++;
+}
+
+/* ---- to the pipeline ---- */
+static void send_bytes(const struct client *client, const void *data, size_t length)
+{
+    wire_send(client->stream, data, length, false);
+}
+static void send_ack(const struct client *client, enum mqtt_type type, uint16_t id)
+{
+    OWNED(bytes_buffer) packet = { 0 };
+    mqtt_ack_write(&packet, type, id);
+    send_bytes(client, packet.data, packet.length);
+}
+static void send_input(const struct whole_broker *b, const struct input *input, bool is_again)
+{
+    OWNED(bytes_buffer) packet = { 0 };
+    char payload[32];
+    int length = snprintf(payload, sizeof payload, "{\"n\":%" PRIu64 "}", input->number);
+    mqtt_publish_write(&packet, &(struct mqtt_publish){ .topic = TEXT("in"), .payload = bytes_of(payload, (size_t)length), .id = input->id, .qos = 1,
+                                                        .is_duplicate = is_again }, true);
+    send_bytes(b->holder, packet.data, packet.length);
+}
+static uint32_t find_input(const struct whole_broker *b, uint16_t id)
+{
+    uint32_t at = 0;
+    while (at < b->inputs_count && b->inputs[at].id != id) at++;
+    return at;
+}
+static void send_inputs(struct whole_broker *b)
+{
+    while (b->holder != NULL && b->sent < b->counts.inputs && b->inputs_count < WINDOW) {
+        if (b->reuses_ids) b->last_id = 0;
+        do b->last_id = (uint16_t)(b->last_id % UINT16_MAX + 1);
+        while (find_input(b, b->last_id) < b->inputs_count);
+        b->inputs[b->inputs_count] = (struct input){ .number = ++b->sent, .id = b->last_id };
+        send_input(b, &b->inputs[b->inputs_count++], false);
+    }
+}
+static void on_devices(void *arg)
+{
+    struct whole_broker *b = arg;
+    if (b->has_load && b->is_subscribed) b->counts.inputs += rng_below(sim_rng(wire_sim()), 3);
+    send_inputs(b);
+}
+
+/* ---- from clients ---- */
+static void client_end(void *self)
+{
+    struct client *client = self;
+    if (client->broker->holder == client) client->broker->holder = NULL;
+    wire_close(client->stream);
+    list_remove(&client->node);
+    bytes_buffer_free(&client->in);
+    free(client);
+}
+static void on_connect(struct client *client, struct bytes body)
+{
+    struct whole_broker *b = client->broker;
+    bool is_clean = (body.data[7] & 2) != 0;             /* somebody asks whether the broker is there */
+    send_bytes(client, (uint8_t[]){ MQTT_CONNACK << 4, 6, !is_clean && b->has_session, 0, 3, 0x21, 0, WINDOW }, 8);
+    if (is_clean) return;
+    sim_trace(wire_sim(), "broker", "%s connects", client->stream->peer->actor->name);
+    if (b->holder != NULL) {
+        send_bytes(b->holder, (uint8_t[]){ MQTT_DISCONNECT << 4, 1, 0x8e }, 3);      /* session taken over */
+        client_end(b->holder);
+    }
+    b->holder = client;
+    b->has_session = true;
+    b->counts.inputs_repeated += b->inputs_count;
+    for (uint32_t i = 0; i < b->inputs_count; i++) send_input(b, &b->inputs[i], true);
+}
+static void on_puback(struct whole_broker *b, uint16_t id)
+{
+    uint32_t at = find_input(b, id);
+    require(b, at < b->inputs_count, "an input is acknowledged that is not under way", id);
+    require_known(b, b->inputs[at].number);
+    memmove(&b->inputs[at], &b->inputs[at + 1], (--b->inputs_count - at) * sizeof *b->inputs);
+    b->counts.acknowledged++;
+}
+static struct result *find_result(struct whole_broker *b, uint16_t id)
+{
+    for (uint32_t i = 0; i < WINDOW; i++)
+        if (b->results[i].id == id) return &b->results[i];
+    return NULL;
+}
+static void on_publish(struct whole_broker *b, const struct mqtt_publish *publish)
+{
+    uint64_t number = field_of(publish->payload, "n");
+    struct result *result = find_result(b, publish->id);
+    require(b, publish->qos == 2, "a result has lost its QoS", number);
+    require_known(b, number);
+    if (result != NULL) {
+        bool is_same = result->payload.length == publish->payload.length && memcmp(result->payload.data, publish->payload.data, result->payload.length) == 0;
+        require(b, is_same, "a result comes again with other bytes", number);
+        b->counts.results_repeated++;
+    } else {
+        result = find_result(b, 0);
+        require(b, result != NULL, "more results are under way than the broker takes", number);
+        result->id = publish->id;
+        bytes_buffer_append(&result->payload, publish->payload.data, publish->payload.length);
+    }
+    send_ack(b->holder, MQTT_PUBREC, publish->id);
+}
+static void on_pubrel(struct whole_broker *b, uint16_t id)
+{
+    struct result *result = find_result(b, id);
+    send_ack(b->holder, MQTT_PUBCOMP, id);
+    if (result == NULL) return;
+    pass_on(b, bytes_buffer_view(&result->payload));
+    result->id = 0;
+    result->payload.length = 0;
+}
+static void on_packet(struct client *client, const struct mqtt_frame *frame, struct bytes body)
+{
+    struct whole_broker *b = client->broker;
+    struct mqtt_publish publish;
+    enum mqtt_type type = mqtt_frame_type(frame);
+    uint16_t id = body.length < 2 ? 0 : (uint16_t)(body.data[0] << 8 | body.data[1]);
+    b->is_subscribed |= type == MQTT_SUBSCRIBE;
+    if (type == MQTT_CONNECT) on_connect(client, body);
+    else if (type == MQTT_PUBACK) on_puback(b, id);
+    else if (type == MQTT_PUBREL) on_pubrel(b, id);
+    else if (type == MQTT_PUBLISH && mqtt_publish_read(frame->first, body, true, &publish) == 0) on_publish(b, &publish);
+    else if (type == MQTT_SUBSCRIBE) send_bytes(client, (uint8_t[]){ MQTT_SUBACK << 4, 4, body.data[0], body.data[1], 0, 1 }, 6);
+    else if (type == MQTT_PINGREQ) send_bytes(client, (uint8_t[]){ MQTT_PINGRESP << 4, 0 }, 2);
+    else require(b, type == MQTT_DISCONNECT, "a packet comes that the broker does not expect", type);
+}
+static void on_data(void *self, struct bytes data)
+{
+    struct client *client = self;
+    struct mqtt_frame frame;
+    bytes_buffer_append(&client->in, data.data, data.length);
+    while (mqtt_frame_read(bytes_buffer_view(&client->in), &frame) == 0 && client->in.length >= frame.head_bytes + frame.body_bytes) {
+        on_packet(client, &frame, bytes_of(client->in.data + frame.head_bytes, frame.body_bytes));
+        bytes_buffer_consume(&client->in, frame.head_bytes + frame.body_bytes);
+        if (mqtt_frame_type(&frame) != MQTT_DISCONNECT) continue;
+        client_end(client);
+        return;
+    }
+    send_inputs(client->broker);
+}
+static bool is_reading(const void *self UNUSED)
+{
+    return true;
+}
+static void on_accept(void *self, struct wire_stream *stream)
+{
+    static const struct wire_events events = { .on_data = on_data, .on_end = client_end, .is_reading = is_reading };
+    struct client *client = mem_zalloc(sizeof *client);
+    *client = (struct client){ .broker = self, .stream = stream };
+    list_append(&client->broker->clients, &client->node);
+    wire_attach(stream, &events, client);
+}
+
+/* ---- life ---- */
+struct whole_broker *whole_broker_new(struct cluster *cluster)
+{
+    struct whole_broker *b = mem_zalloc(sizeof *b);
+    *b = (struct whole_broker){ .cluster = cluster, .has_load = true };
+    list_init(&b->clients);
+    INVARIANT(net_loop_open(&b->loop, NULL) == 0);
+    wire_listen(&b->port, wire_loop_of(net_loop_uv(b->loop)), 1883, on_accept, b);
+    b->devices = net_timer_start(b->loop, 3, 3, on_devices, b);
+    return b;
+}
+void whole_broker_free(struct whole_broker *b)
+{
+    LIST_EACH(node, &b->clients) client_end(container_of(node, struct client, node));
+    for (uint32_t i = 0; i < WINDOW; i++) bytes_buffer_free(&b->results[i].payload);
+    list_remove(&b->port.node);
+    net_timer_stop(&b->devices);
+    net_loop_close(b->loop);
+    free(b);
+}
+void whole_broker_reuse_ids(struct whole_broker *b)
+{
+    b->reuses_ids = true;
+}
+void whole_broker_set_load(struct whole_broker *b, bool is_on)
+{
+    b->has_load = is_on;
+}
+void whole_broker_hang_up(struct whole_broker *b)
+{
+    if (b->holder != NULL) client_end(b->holder);
+}
+struct whole_counts whole_broker_counts(const struct whole_broker *b)
+{
+    return b->counts;
+}

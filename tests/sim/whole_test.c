@@ -1,0 +1,142 @@
+/* Exactly once with the real code of both sides (whole.h), while one fault follows the other. */
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "tests/sim/cluster.h"
+#include "tests/sim/whole.h"
+#include "tests/unit/test.h"
+
+#define FAULTS 8
+#define PROGRAM "connector mq = mqtt(host: \\\"" WHOLE_BROKER "\\\", port: 1883)\\n"                                                       \
+                "stream Out = Input.from(mq, topic: \\\"in\\\").emit(n, at: to_int(event_time()))"                                          \
+                ".emit(n, at, total: (prev(total) ?? 0) + n, times: (prev(times) ?? 0) + at).to(mq, topic: \\\"out\\\", qos: 2)\\n"
+#define AWAY "connector away = mqtt(host: \\\"" WHOLE_BROKER "\\\", port: 1)\\nstream Never = Out.where(n < 0).to(away, topic: \\\"never\\\")\\n"
+
+static const struct instance *pipeline_of(const struct cluster *cluster)
+{
+    const struct group *group = control_group(cluster_state(cluster), "g");
+    return group == NULL ? NULL : group->instances.items[0];
+}
+static struct whole_broker *broker_of(const struct cluster *cluster)
+{
+    return sim_model(cluster->sim, WHOLE_BROKER);
+}
+static bool is_safe(void *arg)
+{
+    const struct cluster *cluster = arg;
+    const struct instance *instance = sim_leader(cluster->sim) == 0 || !sim_is_level(cluster->sim) ? NULL : pipeline_of(cluster);
+    if (instance == NULL || instance->status != INSTANCE_RUNNING || !instance->standby.is_in_sync) return false;
+    MAP_EACH(entry, &cluster_state(cluster)->workers)
+        if (!worker_takes_work(entry->value)) return false;
+    return true;
+}
+static bool has_caught_up(void *arg)
+{
+    struct whole_counts counts = whole_broker_counts(broker_of(arg));
+    return counts.inputs - counts.results < 30;
+}
+/* What was under way of the last fault has arrived by then. */
+static bool settles(struct cluster *cluster)
+{
+    for (uint32_t calm = 0; calm < 3; sim_run_ms(cluster->sim, 100)) {
+        calm = is_safe(cluster) && has_caught_up(cluster) ? calm + 1 : 0;
+        if (!sim_run_until(cluster->sim, is_safe, cluster, 90000) || !sim_run_until(cluster->sim, has_caught_up, cluster, 90000)) return false;
+    }
+    return is_safe(cluster) || settles(cluster);
+}
+
+static void update(struct cluster *cluster, const char *more)
+{
+    char source[1024];
+    (void)snprintf(source, sizeof source, "%s%s# %" PRIu64 "\\n", PROGRAM, more, sim_now_ms(cluster->sim));
+    INVARIANT(cluster_put(cluster, "g", 1, source));
+}
+static void migrate(struct cluster *cluster, const char *to)
+{
+    void *leader = sim_app(cluster->sim, sim_leader(cluster->sim));
+    struct plan_input in = cluster_node_plan_input(leader);
+    enum placement_obstacle obstacle;
+    struct command *command;
+    if (plan_migrate(&in, pipeline_of(cluster), control_worker(in.control, to), &obstacle, &command) == 0) (void)!cluster_node_propose(leader, command);
+}
+static void cut_from_coordinators(struct cluster *cluster, const char *worker)
+{
+    for (char name[] = "c1"; name[1] <= '3'; name[1]++) sim_cut(cluster->sim, worker, name);
+}
+/* An update that waits for its broker, and is overtaken by one that does not. */
+static void kill_while_an_update_waits(struct cluster *cluster, const char *victim)
+{
+    update(cluster, AWAY);
+    sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), 2) == 0 ? rng_below(sim_rng(cluster->sim), 20) : 1500);
+    sim_kill(cluster->sim, victim);
+    sim_run_ms(cluster->sim, 1000);
+    update(cluster, "");
+}
+static void fault(struct cluster *cluster)
+{
+    struct sim *sim = cluster->sim;
+    const struct instance *instance = pipeline_of(cluster);
+    char owner[4], heir[4], third[] = "w1", coordinator[] = { 'c', (char)('1' + rng_below(sim_rng(sim), 3)), '\0' };
+    (void)snprintf(owner, sizeof owner, "%s", instance->current.worker->id);
+    (void)snprintf(heir, sizeof heir, "%s", instance->standby.worker->id);
+    while (strcmp(third, owner) == 0 || strcmp(third, heir) == 0) third[1]++;
+    const char *victim = rng_below(sim_rng(sim), 3) == 0 ? heir : owner;
+    unsigned what = (unsigned)rng_below(sim_rng(sim), 14);
+    sim_trace(sim, "test", "fault %u, victim %s; %s runs it, %s follows", what, victim, owner, heir);
+    switch (what) {
+    case 0: case 1: sim_kill(sim, victim); return;
+    case 2: case 3: sim_hang(sim, victim); return;
+    case 4: sim_isolate(sim, victim); return;
+    case 5: sim_cut(sim, owner, heir); return;
+    case 6: sim_cut(sim, owner, WHOLE_BROKER); return;
+    case 7: cut_from_coordinators(cluster, victim); return;
+    case 8: whole_broker_hang_up(broker_of(cluster)); return;
+    case 9: sim_kill(sim, coordinator); sim_kill(sim, victim); return;
+    case 10: migrate(cluster, victim == heir ? third : heir); return;
+    case 11: migrate(cluster, victim == heir ? third : heir); sim_run_ms(sim, rng_below(sim_rng(sim), 40)); sim_kill(sim, owner); return;
+    case 12: update(cluster, ""); return;
+    case 13: kill_while_an_update_waits(cluster, victim); return;
+    }
+    UNREACHABLE();
+}
+
+static bool is_done(void *arg)
+{
+    struct whole_counts counts = whole_broker_counts(broker_of(arg));
+    return counts.results == counts.inputs && counts.acknowledged == counts.inputs;
+}
+/* False: it did not come to an end. */
+static bool campaign(struct cluster *cluster)
+{
+    for (uint32_t i = 0; i < FAULTS; i++) {
+        if (!settles(cluster)) return false;
+        fault(cluster);
+        sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), rng_below(sim_rng(cluster->sim), 3) == 0 ? 4000 : 400));
+        cluster_repair(cluster);
+    }
+    whole_broker_set_load(broker_of(cluster), false);
+    return sim_run_until(cluster->sim, is_done, cluster, 90000) && pipeline_of(cluster)->states_lost == 0;
+}
+
+/* SIM_SEED=324 SIM_SEEDS=1 repeats one, SIM_SEEDS=10000 searches. With even seeds the broker uses a packet id again as soon as it may. */
+TEST(whatever_fails_each_result_comes_once_and_is_right)
+{
+    uint64_t first = test_setting("SIM_SEED", 1), count = test_setting("SIM_SEEDS", TEST_MANY(30, 6));
+    struct whole_counts sum = { 0 };
+    for (uint64_t seed = first; seed < first + count; seed++) {
+        struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = WHOLE_WORKERS + 1, .seed = seed, .model = &whole_model });
+        if (seed % 2 == 0) whole_broker_reuse_ids(broker_of(cluster));
+        INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
+        sim_run_ms(cluster->sim, 2000);
+        update(cluster, "");
+        if (!campaign(cluster)) test_fail(__FILE__, __LINE__, "%.*s\nseed %u: it stands still", TEXT_ARGS(sim_trace_text(cluster->sim)), (unsigned)seed);
+        struct whole_counts counts = whole_broker_counts(broker_of(cluster));
+        sum.results += counts.results;
+        sum.inputs_repeated += counts.inputs_repeated;
+        sum.results_repeated += counts.results_repeated;
+        cluster_free(cluster);
+    }
+    printf("%" PRIu64 " faults, %" PRIu64 " results; %" PRIu64 " inputs and %" PRIu64 " results were sent again\n", count * FAULTS, sum.results,
+           sum.inputs_repeated, sum.results_repeated);
+    CHECK(count == 1 || (sum.inputs_repeated > 0 && sum.results_repeated > 0));
+}
