@@ -118,6 +118,14 @@ static bool is_proven(const struct search *s, uint32_t candidate)
     return s->reach->by[candidate].proven_at_ms >= s->waiting->since_ms;
 }
 
+/* A try on the worker of its standby ends that. Not so soon: the trouble may be the beginning of the end of its own worker. */
+static bool is_spared(const struct search *s, const struct worker *worker)
+{
+    uint64_t outage_ms = s->planner->in->policy->outage_ms;
+    bool is_standby = s->instance->standby.is_in_sync && s->instance->standby.worker == worker;
+    return is_standby && !planner_is_past(s->planner, s->instance->current.waiting.since_ms + outage_ms, 2 * outage_ms);
+}
+
 /* Nobody knows. A pipeline that still is at `here` asks before it moves; one that has nowhere to go back to is not sent where it was tried in
  * vain lately. */
 static bool is_worth_a_try(const struct search *s, uint32_t candidate)
@@ -128,7 +136,7 @@ static bool is_worth_a_try(const struct search *s, uint32_t candidate)
     bool can_ask = s->instance->current.worker == s->here;
     uint64_t tried_at_ms = worker_unreached_at_ms(there->worker, s->instance, s->waiting->connector);
     bool is_doubtful = there->is_unsteady || placement_is_recent(placement, tried_at_ms, PLACEMENT_REACHED_MS);
-    return !is_hopeless && (can_ask || !is_doubtful);
+    return !is_hopeless && !is_spared(s, there->worker) && (can_ask || !is_doubtful);
 }
 
 /* Marks the candidates of which it is true, but for `here`. Returns whether there are any. */

@@ -135,10 +135,17 @@ bool standby_take_over(struct change *change, struct instance *instance, const c
     return true;
 }
 
+/* Where it is, with the program that it has; perhaps it waits for a connector, and is tried elsewhere for that. */
+static bool is_in_place(const struct instance *instance)
+{
+    bool is_tried = migration_is_trial(instance->migration) && instance->handover == HANDOVER_PREPARING;
+    bool is_calm = (instance->target.worker == NULL || is_tried) && instance->roll == ROLL_NONE && !instance->has_left;
+    return is_calm && instance->current.program == NULL && !worker_is_lost(instance->current.worker);
+}
+
 static bool runs_undisturbed(const struct instance *instance)
 {
-    bool is_calm = instance->status == INSTANCE_RUNNING && instance->target.worker == NULL && instance->roll == ROLL_NONE && !instance->has_left;
-    return is_calm && instance->current.program == NULL && !worker_is_lost(instance->current.worker);
+    return instance->status == INSTANCE_RUNNING && instance->target.worker == NULL && is_in_place(instance);
 }
 
 /* A rebalance is worth no outage: its target must show first that it reaches the brokers. */
@@ -151,6 +158,7 @@ bool standby_stays(const struct change *change, const struct instance *instance,
 {
     bool is_planned = reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE;
     bool is_there = instance->standby.is_in_sync && instance->standby.worker != target;
+    if (change->c->format >= CONTROL_FORMAT_WAITING && reason == MOVE_CONNECTOR_FAILURE) return is_there && is_in_place(instance);
     return change->c->format >= CONTROL_FORMAT_GUARD && is_planned && is_there && runs_undisturbed(instance);
 }
 
@@ -174,17 +182,17 @@ bool instance_is_former_followed(const struct instance *instance)
 struct standby standby_before_update(const struct instance *instance)
 {
     const struct standby *standby = &instance->standby;
-    bool is_in_place = instance->target.worker == NULL && instance->current.program == NULL;
+    bool is_there = instance->target.worker == NULL && instance->current.program == NULL;
     bool follows_first = instance_is_former_followed(instance) || instance->status == INSTANCE_RUNNING;
-    if (!standby->is_in_sync || !is_in_place || !follows_first) return (struct standby){ 0 };
+    if (!standby->is_in_sync || !is_there || !follows_first) return (struct standby){ 0 };
     return (struct standby){ .worker = standby->worker, .epoch = standby->epoch, .seq = standby->seq, .since_ms = standby->since_ms };
 }
 
 void standby_after_update(struct change *change, struct instance *instance, const struct standby *before, const struct worker *source)
 {
     struct standby *standby = &instance->standby;
-    bool is_in_place = instance->current.worker == source && instance->target.worker == NULL && instance->current.program == NULL;
-    if (change->c->format < CONTROL_FORMAT_UPDATE || before->worker == NULL || !is_in_place || instance_former(instance) == NULL) return;
+    bool is_there = instance->current.worker == source && instance->target.worker == NULL && instance->current.program == NULL;
+    if (change->c->format < CONTROL_FORMAT_WAITING || before->worker == NULL || !is_there || instance_former(instance) == NULL) return;
     INVARIANT(standby->worker == NULL && before->epoch < instance->current.epoch);
     standby->epoch = before->epoch;
     standby->seq = before->seq;
@@ -197,7 +205,7 @@ void standby_after_update(struct change *change, struct instance *instance, cons
 
 static bool may_leave_source(const struct instance *instance)
 {
-    return instance->standby.is_in_sync && runs_undisturbed(instance);
+    return instance->standby.is_in_sync && is_in_place(instance);
 }
 
 bool worker_is_half_of_a_pair(const struct worker *worker)

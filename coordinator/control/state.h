@@ -275,7 +275,7 @@ struct history_event {
 #define CONTROL_FORMAT_STANDBY 5u      /* a second worker follows what remembers something */
 #define CONTROL_FORMAT_GUARD 6u        /* and goes on with that while the pipeline moves to a third one */
 #define CONTROL_FORMAT_SILENT 7u       /* what lives twice does not wait until a silent worker is given up */
-#define CONTROL_FORMAT_UPDATE 7u       /* a standby stays with what ran before an update, until that is replaced */
+#define CONTROL_FORMAT_WAITING 7u      /* a standby stays while an update waits, and while a third worker is tried for a connector */
 #define CONTROL_FORMAT_AFFINITY 7u     /* an update takes a pipeline to the worker that it newly names */
 
 struct member {

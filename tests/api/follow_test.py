@@ -204,6 +204,28 @@ def test_who_wakes_up_after_its_standby_took_over_says_nothing(world):
     line.check()
 
 
+def test_who_connects_after_its_standby_took_over_writes_nothing(world):
+    """It was allowed to connect before, and has results that it has not seen arrive."""
+    broker, (one, two), line = world
+    bridge, pipeline = Bridge(broker.port).open(), str(uuid.uuid4())
+    one.run(pipeline, 1, bridge)
+    follow(pipeline, broker, one, two, 1)
+    bridge.forth = lambda _: b""
+    line.publish(10)
+    wait_until(lambda: series(one, "mqtt_inflight_messages") == [2], 20, "two results to be under way")
+    bridge.cut()
+    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, state="starting")
+    one.assign(pipeline, 1, bridge, standby={"epoch": 2, "url": two.url})
+    two.run(pipeline, 2, broker)
+    line.check()
+    written = []
+    bridge.forth = lambda data: written.append(data) or data
+    bridge.open()
+    wait_until(lambda: series(one, "mqtt_connected") == [1], 20, "it to have subscribed")
+    assert b"Fives" not in b"".join(written)
+    bridge.cut()
+
+
 def test_what_was_injected_is_answered_when_the_standby_has_it(world):
     broker, (one, two), line = world
     pipeline = running_pair(broker, (one, two))

@@ -30,20 +30,19 @@ inline read_options() {
 #define RULE_LOST          (without != 5)    /* without its standby the owner waits for the log, */
 #define RULE_LOG           (without != 6)    /* which gives the pipeline to a standby only if that is in sync */
 #define RULE_TIME          (without != 7)    /* inputs have the time of the owner */
-#define RULE_CONFIRM       (without != 8)    /* who was cut off connects again when a coordinator says so */
 #define RULE_ACK_AGAIN     (without != 9)    /* an input that comes again is acknowledged at once if the standby knows all */
 #define RULE_ALONE         (without != 10)   /* only without any coordinator the owner goes on alone, */
 #define RULE_NOTED         (without != 11)   /* and tells that standby nothing until the log has noted it */
 #define RULE_UPDATE        (without != 12)   /* an update replaces what runs only when the log has ended its standby */
+#define RULE_ASK           (without != 13)   /* on a new connection nothing is written before the standby has answered once more */
 /* Not rules of the code, but what it counts on. */
 #define ASSUMED_HEARD      (without != 20)   /* coordinators that are back hear of that before they give the owner up */
-#define ASSUMED_CONNECTED  (without != 21)   /* whom the log has given the pipeline has connected before the former owner goes on alone */
-#define ASSUMED_PROMPT     (without != 22)   /* who may connect again does, before another one is told to */
+#define ASSUMED_CONNECTED  (without != 21)   /* whom the log has given the pipeline takes the session before the former owner goes on alone */
 
 #define NOBODY WORKERS
 #define at(x, n) ((x) * INPUTS + (n))
 
-mtype = { PUBLISH, PUBREL, PUBACK, INPUT_STATE, INPUT_MESSAGE, INPUT_SETTLED, HELD_OUTPUT, HELD_RELEASE, HELD_ACK, HELD_ACK_AGAIN };
+mtype = { PUBLISH, PUBREL, PUBACK, INPUT_STATE, INPUT_MESSAGE, INPUT_SETTLED, INPUT_ASK, HELD_CONNECTION, HELD_OUTPUT, HELD_RELEASE, HELD_ACK, HELD_ACK_AGAIN };
 #define STANDBY_NONE 0                   /* enum standby_phase; dialling takes no time here */
 #define STANDBY_WAITING 1
 #define STANDBY_COPYING 2
@@ -63,15 +62,15 @@ bit stored[INPUTS], said[INPUTS], has_come[INPUTS];
 chan wire = [4 * INPUTS + 2] of { mtype, byte, bit };
 
 /* ---- workers ---- */
-bit is_dead[WORKERS], is_allowed[WORKERS];
+bit is_dead[WORKERS], is_allowed[WORKERS], is_muted[WORKERS];
 byte does[WORKERS], phase[WORKERS];
 byte taken[WORKERS], published[WORKERS], settled[WORKERS], released[WORKERS];        /* the engine; the outbox: how many outputs got so far */
 bit value[WORKERS * INPUTS];
 byte told[WORKERS];                      /* epoch of its standby, or its own as one */
 bit says_in_sync[WORKERS], says_lost[WORKERS];
 byte sent[WORKERS], known[WORKERS], joined_at[WORKERS];                              /* struct standby */
-chan held[WORKERS] = [4 * INPUTS + 2] of { mtype, byte, byte };                      /* kind, number, after */
-chan records[WORKERS] = [2 * INPUTS + 2] of { mtype, byte, bit };                    /* to who follows it, */
+chan held[WORKERS] = [4 * INPUTS + 3] of { mtype, byte, byte };                      /* kind, number, after */
+chan records[WORKERS] = [2 * INPUTS + 4] of { mtype, byte, bit };                    /* to who follows it, */
 byte answer[WORKERS];                                                                /* and back */
 byte follows[WORKERS] = NOBODY, in_engine[WORKERS];
 
@@ -89,9 +88,16 @@ byte i, k, after, w; bit v; mtype kind;  /* zero between two steps */
 inline drain(channel) { do :: nempty(channel) -> channel?kind, i, v :: empty(channel) -> break od }
 
 /* ---- what leaves a worker ---- */
-inline write(x, what, n, content) { if :: IS_CONNECTED(x) -> wire!what, n, content :: else fi }
+inline write(x, what, n, content) { if :: IS_CONNECTED(x) && (what == PUBACK || !is_muted[x]) -> wire!what, n, content :: else fi }
 inline publish(x, n) { published[x] = n + 1; write(x, PUBLISH, n, value[at(x, n)]) }
 inline release_output(x, n) { released[x] = n + 1; write(x, PUBREL, n, 0) }
+inline send_again(x) {
+    is_muted[x] = 0;
+    w = 0;
+    do :: w < released[x] -> write(x, PUBREL, w, 0); w++ :: else -> break od;      /* once_recover */
+    w = settled[x];
+    do :: w < published[x] -> write(x, PUBLISH, w, value[at(x, w)]); w++ :: else -> break od
+}
 /* Everything that so many records caused. */
 inline release(x, until) {
     do
@@ -104,6 +110,7 @@ inline release(x, until) {
             if
             :: kind == HELD_OUTPUT -> publish(x, k)
             :: kind == HELD_RELEASE -> release_output(x, k)
+            :: kind == HELD_CONNECTION -> send_again(x)
             :: else -> write(x, PUBACK, k, 0)
             fi
         fi
@@ -150,9 +157,10 @@ inline connect(x) {
     :: w > 0 -> held[x]?kind, k, after; w--; if :: kind == HELD_OUTPUT || kind == HELD_RELEASE -> held[x]!kind, k, after :: else fi
     :: else -> break
     od;
-    do :: w < released[x] -> wire!PUBREL, w, 0; w++ :: else -> break od;           /* once_recover */
-    w = settled[x];
-    do :: w < published[x] -> wire!PUBLISH, w, value[at(x, w)]; w++ :: else -> break od
+    if
+    :: IS_HOLDING(x) && RULE_ASK -> is_muted[x] = 1; tell(x, INPUT_ASK, 0, 0); held[x]!HELD_CONNECTION, 0, sent[x]
+    :: else -> send_again(x)
+    fi
 }
 
 /* ---- the standby of who runs it ---- */
@@ -204,7 +212,7 @@ inline end_link(x) {
 
 /* ---- what a worker is told: the newest state of the log, whenever it comes ---- */
 inline forget(x) {
-    does[x] = STOPPED; phase[x] = STANDBY_NONE; follows[x] = NOBODY; is_allowed[x] = 0; told[x] = 0; says_in_sync[x] = 0; says_lost[x] = 0;
+    does[x] = STOPPED; phase[x] = STANDBY_NONE; follows[x] = NOBODY; is_allowed[x] = 0; is_muted[x] = 0; told[x] = 0; says_in_sync[x] = 0; says_lost[x] = 0;
     taken[x] = 0; published[x] = 0; settled[x] = 0; released[x] = 0; sent[x] = 0; known[x] = 0; joined_at[x] = 0; answer[x] = 0; in_engine[x] = 0;
     do :: w < INPUTS -> value[at(x, w)] = 0; w++ :: else -> break od;
     do :: nempty(held[x]) -> held[x]?kind, k, after :: empty(held[x]) -> break od
@@ -249,8 +257,8 @@ end:
         stop(me); does[me] = FOLLOWS; told[me] = epoch; DONE }
     :: atomic { !is_dead[me] && does[me] != STOPPED && !is_away && current != me && standby != me -> stop(me); DONE }
     /* its broker */
-    :: atomic { !is_dead[me] && does[me] == RUNS && !IS_CONNECTED(me) && (is_allowed[me] || (current == me && !is_away) || !RULE_CONFIRM) -> connect(me); DONE }
-    :: atomic { !is_dead[me] && does[me] == RUNS && !IS_CONNECTED(me) && !is_allowed[me] && current == me && !is_away && !ASSUMED_PROMPT -> is_allowed[me] = 1 }
+    :: atomic { !is_dead[me] && does[me] == RUNS && !IS_CONNECTED(me) && (is_allowed[me] || (current == me && !is_away)) -> connect(me); DONE }
+    :: atomic { !is_dead[me] && does[me] == RUNS && !IS_CONNECTED(me) && !is_allowed[me] && current == me && !is_away -> is_allowed[me] = 1 }
     :: atomic { IS_CONNECTED(me) && inputs_sent < inputs -> take_input(me); DONE }
     :: atomic { IS_CONNECTED(me) && settled[me] < outputs_received -> settle_output(me); DONE }
     :: atomic { IS_CONNECTED(me) && cuts > 0 -> printf("the connection of %d ends\n", me); cuts--; is_up = 0 }
@@ -263,7 +271,7 @@ end:
     :: atomic { !is_dead[me] && IS_TOLD(me) && !IS_FOLLOWED(me) -> end_link(me); DONE }
     :: atomic { !is_dead[me] && IS_TOLD(me) && IS_FOLLOWED(me) && cuts > 0 -> cuts--; end_link(me); DONE }
     :: atomic { !is_dead[me] && phase[me] == STANDBY_LOST &&
-                (!RULE_ALONE || (is_away && (current == me || session != me || !ASSUMED_CONNECTED))) -> go_alone(me); DONE }
+                (!RULE_ALONE || (is_away && IS_CONNECTED(me) && (current == me || !ASSUMED_CONNECTED))) -> go_alone(me); DONE }
     /* an update that is ready: from then on that standby is told nothing. With the rule set_standby does that */
     :: atomic { !is_dead[me] && phase[me] == STANDBY_IN_SYNC && updates > 0 ->
         printf("the update of %d is ready\n", me); updates--; says_in_sync[me] = 0; says_lost[me] = 1;

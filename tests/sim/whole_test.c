@@ -72,6 +72,25 @@ static void kill_while_an_update_waits(struct cluster *cluster, const char *vict
     sim_run_ms(cluster->sim, 1000);
     update(cluster, "");
 }
+static void lose_broker_and_stop(struct cluster *cluster, const char *owner)
+{
+    whole_broker_hang_up(broker_of(cluster));
+    sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), 150));
+    sim_hang(cluster->sim, owner);
+}
+/* A coordinator has said that it may connect again, and it gets through when the pipeline has long been another one's. */
+static void connect_too_late(struct cluster *cluster, const char *owner)
+{
+    struct sim *sim = cluster->sim;
+    sim_cut_one_way(sim, owner, WHOLE_BROKER);
+    sim_run_ms(sim, 20);
+    whole_broker_hang_up(broker_of(cluster));
+    sim_run_ms(sim, 150);
+    cut_from_coordinators(cluster, owner);
+    sim_run_ms(sim, 400 + rng_below(sim_rng(sim), 1000));
+    sim_heal_all(sim);
+    cut_from_coordinators(cluster, owner);
+}
 static void fault(struct cluster *cluster)
 {
     struct sim *sim = cluster->sim;
@@ -81,7 +100,7 @@ static void fault(struct cluster *cluster)
     (void)snprintf(heir, sizeof heir, "%s", instance->standby.worker->id);
     while (strcmp(third, owner) == 0 || strcmp(third, heir) == 0) third[1]++;
     const char *victim = rng_below(sim_rng(sim), 3) == 0 ? heir : owner;
-    unsigned what = (unsigned)rng_below(sim_rng(sim), 14);
+    unsigned what = (unsigned)rng_below(sim_rng(sim), 16);
     sim_trace(sim, "test", "fault %u, victim %s; %s runs it, %s follows", what, victim, owner, heir);
     switch (what) {
     case 0: case 1: sim_kill(sim, victim); return;
@@ -96,6 +115,8 @@ static void fault(struct cluster *cluster)
     case 11: migrate(cluster, victim == heir ? third : heir); sim_run_ms(sim, rng_below(sim_rng(sim), 40)); sim_kill(sim, owner); return;
     case 12: update(cluster, ""); return;
     case 13: kill_while_an_update_waits(cluster, victim); return;
+    case 14: lose_broker_and_stop(cluster, owner); return;
+    case 15: connect_too_late(cluster, owner); return;
     }
     UNREACHABLE();
 }

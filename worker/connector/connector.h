@@ -171,6 +171,7 @@ struct connection {                      /* first member of what a class opens *
     const struct outbox *outbox;         /* the class's: what is not settled. NULL: publications are settled at once */
     uint64_t settled;                    /* at on_settled: publications that are done, with all that were made before them */
     uint8_t qos_max;                     /* at on_subscribed: the highest that the broker grants */
+    bool is_muted;                       /* set by its owner: no publication is written or released, until that is taken back and `resume` is called */
     bool was_reached;                    /* at on_ended: the other side is there and in trouble itself, so it would be for any worker */
 };
 

@@ -113,6 +113,7 @@ static int take_record(struct instance *instance, const struct input_record *rec
     switch (record->kind) {
     case INPUT_SETTLED: take_settled(instance, record->lane, record->number); return 0;
     case INPUT_KNOWN: recent_forget(&lane->recent, record->number); return 0;
+    case INPUT_ASK: return 0;
     case INPUT_HASH: return take_hash(instance, record, why);
     case INPUT_STATE: return take_state(instance, record, why);
     case INPUT_PENDING:

@@ -17,6 +17,7 @@ enum input_kind {
     INPUT_SETTLED,                       /* number: outputs of this lane up to it are with their sink */
     INPUT_KNOWN,                         /* all but the newest `number` messages of this lane do not come again */
     INPUT_HASH,                          /* number: of all that the engine has published since the first state. Only to a standby */
+    INPUT_ASK,                           /* nothing but that it is answered. The same */
 };
 #define INPUT_DIVERGED UINT64_MAX         /* the answer of a standby that has another hash */
 struct input_record {                    /* borrowed when read */

@@ -251,6 +251,7 @@ static void on_connected(void *self, bool has_session)
     if (lane->phase != LANE_CONNECTING) return;
     lane_check_session(lane, has_session);
     recent_on_connected(&lane->recent);
+    standby_ask_first(lane);
     struct takeover_others others = lane_others(lane);
     if (takeover_on_up(&lane->takeover, &others, uv_now(&lane->instance->thread->loop))) lane_say_stolen(lane);
     gate_answered(&lane->gate, true);

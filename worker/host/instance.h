@@ -93,6 +93,7 @@ struct lane {                            /* one connection of an instance; sever
     bool is_drained;                     /* its broker session is empty and stays so */
     bool is_allowed;                     /* may connect: from the assignment, then anew after each end */
     bool has_been_up;
+    uint64_t connections;                /* that came about */
     bool has_session;                    /* the broker should have one with its subscriptions: of before the instance, or since it was ready */
     uint32_t failures;                   /* attempts in a row that came to nothing */
     uint32_t short_lives;                /* connections in a row that ended soon, the broker being there */

@@ -66,11 +66,11 @@ struct standby {
     uint32_t held_count;
     bool was_full, is_refusal_told;
 };
-enum held_kind { HELD_OUTPUT, HELD_RELEASE, HELD_ACK, HELD_ACK_AGAIN, HELD_ANSWER };
+enum held_kind { HELD_OUTPUT, HELD_RELEASE, HELD_ACK, HELD_ACK_AGAIN, HELD_ANSWER, HELD_CONNECTION };
 struct held {
     uint64_t after;                      /* leaves when so many records are known */
     uint64_t cause;                      /* instance.cause */
-    uint64_t ack;                        /* output, release: the number */
+    uint64_t ack;                        /* output, release: the number; connection: lane.connections */
     struct thread_task *answer;
     uint32_t lane, topic_bytes, payload_bytes;
     uint8_t kind, qos;
@@ -80,6 +80,7 @@ struct held {
 #define HELD_COUNT_MAX 20000u
 
 static void dial(struct standby *s);
+static void on_alone_timer(uv_timer_t *timer);
 
 /* ---- what is held ---------------------------------------------------------------------------------------------------------- */
 bool standby_is_holding(const struct instance *instance)
@@ -135,6 +136,23 @@ void standby_hold_answer(struct instance *instance, struct thread_task *answer)
     hold(instance->standby, (struct held){ .kind = HELD_ANSWER, .answer = answer }, &(struct connection_publication){ 0 });
     standby_flush(instance);
 }
+void standby_ask_first(struct lane *lane)
+{
+    lane->connection->is_muted = standby_is_holding(lane->instance) && lane->class->resume != NULL;
+    lane->connections++;
+    if (!lane->connection->is_muted) return;
+    struct standby *s = lane->instance->standby;
+    if (s->phase == STANDBY_LOST) (void)uv_timer_start(&s->timer, on_alone_timer, ALONE_MS, ALONE_MS);
+    standby_tell(lane->instance, &(struct input_record){ .kind = INPUT_ASK });
+    hold(s, (struct held){ .kind = HELD_CONNECTION, .lane = lane->index, .ack = lane->connections }, &(struct connection_publication){ 0 });
+    standby_flush(lane->instance);
+}
+static void unmute(const struct lane *lane, uint64_t connections)
+{
+    if (lane->connection == NULL || lane->connections != connections) return;
+    lane->connection->is_muted = false;
+    lane->class->resume(lane->connection);
+}
 static bool held_at(const struct standby *s, size_t at, struct held *held, struct connection_publication *out, size_t *bytes)
 {
     struct bytes rest = bytes_of(s->held.data + at, s->held.length - at), topic, payload;
@@ -168,6 +186,7 @@ static void let_go(struct instance *instance, const struct held *held, const str
     case HELD_ACK: lane_acknowledge(lane, held->ack); break;
     case HELD_ACK_AGAIN: lane_acknowledge_again(lane, held->ack); break;
     case HELD_ANSWER: mailbox_post(instance->control, &held->answer->item); break;
+    case HELD_CONNECTION: unmute(lane, held->ack); break;
     }
     instance->cause = cause;
 }
@@ -250,9 +269,13 @@ static void tell_control(struct standby *s, enum report_kind kind)
     report->number = s->epoch;
     instance_report(s->instance, report);
 }
+/* Only who has kept its sessions all that time: a standby that had taken over would have taken them. */
 static void on_alone_timer(uv_timer_t *timer)
 {
-    tell_control(container_of(timer, struct standby, timer), REPORT_STANDBY_MISSED);
+    struct standby *s = container_of(timer, struct standby, timer);
+    for (uint32_t i = 0; i < s->instance->lanes_count; i++)
+        if (s->instance->lanes[i].filters_count > 0 && s->instance->lanes[i].phase != LANE_READY) return;
+    tell_control(s, REPORT_STANDBY_MISSED);
 }
 static void on_again_timer(uv_timer_t *timer)
 {

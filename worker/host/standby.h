@@ -21,5 +21,8 @@ void standby_hold_output(const struct lane *lane, const struct connection_public
 void standby_hold_release(const struct lane *lane, uint64_t number);
 void standby_hold_ack(struct lane *lane, uint64_t ack, bool is_again);
 void standby_hold_answer(struct instance *instance, struct thread_task *answer);     /* goes to the control loop */
+/* The lane has connected, and with that taken the session from whoever had it. Perhaps from the standby, which has long gone on: so nothing is
+ * written before that has answered once more. Also without a standby. */
+void standby_ask_first(struct lane *lane);
 /* Outputs by this lane that are held, the oldest first. */
 void standby_each_held(const struct lane *lane, void (*fn)(void *arg, const struct connection_publication *publication), void *arg);

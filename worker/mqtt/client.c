@@ -144,7 +144,7 @@ void client_on_released(struct mqtt_client *c, uint16_t id)
 static void client_send_waiting(struct mqtt_client *c)
 {
     struct outbox_item item;
-    while (client_is_up(c) && c->outbox.sent < c->places && outbox_peek(&c->outbox, &item))
+    while (client_is_up(c) && !c->base.is_muted && c->outbox.sent < c->places && outbox_peek(&c->outbox, &item))
         if (!client_write_publication(c, &item)) break;
     if (client_is_up(c) && c->waiting_acks.length > 0) client_release_acks(c);
     if (client_is_up(c) && c->waiting_completes.length > 0 && !c->once.is_recovering) client_release_completes(c);
@@ -194,7 +194,7 @@ void client_on_done(struct mqtt_client *c, uint64_t position)
 static void client_recover(struct mqtt_client *c)
 {
     bool has_taken_all = c->once.has_all_come && (!c->is_paused || client_has_many(c));
-    if (!has_taken_all || client_is_asking(c)) return;
+    if (!has_taken_all || client_is_asking(c) || c->base.is_muted) return;
     uint64_t position = 0;
     uint16_t id;
     while (outbox_next_id(&c->outbox, &position, &id)) {

@@ -669,3 +669,31 @@ TEST(a_silent_standby_is_none_any_more)
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1~w3@3");
     end(&w);
 }
+
+/* The network of a worker fails: first its broker connection, later that to its coordinator. */
+TEST(it_stays_while_a_third_worker_is_tried_for_a_connector)
+{
+    struct world w;
+    begin_in_sync(&w);
+    CHECK_INT(world_waits(&w, "w1", "g", "p0", 1, "away", 0), 0);
+    world_pass(&w, 1000);
+    CHECK_INT(world_run(&w), 1);
+    CHECK(world_instance(&w, "p0")->target.worker == control_worker(w.control, "w3") && world_instance(&w, "p0")->standby.is_in_sync);
+    world_close(&w, "w1");
+    CHECK_INT(world_run(&w), 1);
+    CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
+    end(&w);
+}
+
+TEST(its_own_worker_is_tried_for_a_connector_only_after_a_while)
+{
+    struct world w;
+    begin_in_sync(&w);
+    CHECK_INT(world_lose(&w, "w3"), 0);
+    CHECK_INT(world_waits(&w, "w1", "g", "p0", 1, "away", 0), 0);
+    world_pass(&w, 4999);
+    CHECK_STR(world_plan(&w), "");
+    world_pass(&w, 1);
+    CHECK_STR(world_plan(&w), "ASSIGNED p0@3>w2 connector_failure\n");
+    end(&w);
+}
