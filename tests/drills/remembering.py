@@ -90,6 +90,7 @@ class Remembering:
         self.cluster = drill.runner.cluster(coordinators=3, **cluster_options)
         self.wall = drill.runner.wall(self.cluster) if drill.runner.can_cut() else None
         self.source = self.results = None
+        self.losses = 0                  # of states, that updates have announced
 
     def __enter__(self):
         try:
@@ -138,10 +139,10 @@ class Remembering:
         """A seeded moment, under load."""
         self.results.wait_distinct(self.results.distinct("out/totals") + self.random.randint(2, 40), topic="out/totals")
 
-    def wait_results(self, moment):
-        """ms from this moment (monotonic) until the first result that an input after it completes."""
+    def wait_results(self, moment, since=None):
+        """ms from this moment (monotonic), or `since`, until the first result that an input after it completes."""
         first = wait_until(lambda: self.results.first_sent_after("out/totals", self.source, moment), HANG_S, "results to go on", every=0.002)
-        return (first - moment) * 1000
+        return (first - (since or moment)) * 1000
 
     # ---- what came -----------------------------------------------------------------------------------------------------
     def finish(self):

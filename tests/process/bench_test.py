@@ -3,7 +3,7 @@ import shutil
 
 import pytest
 
-from bench import cluster, control, failover, sizing
+from bench import cluster, control, failover, sizing, standby
 
 
 def test_the_benchmark_of_failovers_runs(monkeypatch):
@@ -17,6 +17,17 @@ def test_the_benchmark_of_a_cluster_runs(monkeypatch):
     monkeypatch.setattr(cluster, "KILLS_QUICK", 2)
     rows = {row["name"]: row for row in cluster.run(quick=True)}
     assert rows["deploy_200_s"]["n"] == 3 and rows["worker_failover_ms.p50"]["n"] == rows["leader_failover_ms.p50"]["n"] == 2
+
+
+def test_the_benchmark_of_standbys_runs(monkeypatch):
+    monkeypatch.setattr(standby, "QUICK", {"kills": 1, "freezes": 1, "seconds": 0.1, "rounds": 1, "copies": 1, "state_mb": 2, "crowd": 3, "crowds": 1})
+    for rate in ("RATE", "LATENCY_RATE", "CPU_RATE"):
+        monkeypatch.setattr(standby, rate, 200)
+    monkeypatch.setattr(standby, "IS_PATIENT", True)
+    monkeypatch.setattr(standby, "FAULTS", standby.FAULTS[:2])
+    rows = {row["name"]: row for row in standby.run(quick=True)}
+    assert [row["value"] for name, row in rows.items() if name.endswith("_lost")] == [0] * 7
+    assert rows["crowd_3.results_after_ms.p99"]["n"] == 3 and rows["cpu.both_to_alone"]["value"] > 0
 
 
 def test_the_benchmark_of_sizes_runs(monkeypatch):

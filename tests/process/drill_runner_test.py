@@ -20,7 +20,7 @@ def test_run_in_front_may_be_said_or_left_out():
     assert said("run", "list") == said("list")
     code, out, _ = said("list")
     listed = [line.split()[0] for line in out.splitlines()]
-    wanted = [f"D-W{n:02}" for n in range(1, 15)] + ["D-N05", "D-N06"] + [f"D-B{n:02}" for n in range(1, 8)] + ["D-S01", "D-S02", "D-S03", "campaign"]
+    wanted = [f"D-W{n:02}" for n in range(1, 15)] + ["D-N05", "D-N06"] + [f"D-B{n:02}" for n in range(1, 8)] + ["D-S01", "D-S02", "D-S03", "campaign", "S-01", "S-16"]
     assert code == 0 and [i for i in wanted if i not in listed] == []
 
 

@@ -635,7 +635,7 @@ def test_run_says_that_a_broker_has_no_qos_2_and_goes_on_with_1(tmp_path, versio
     running.wait_line("state=running", 20)
     listener = Listener(broker, ["out"])
     listener.client.publish("in", b'{"value":1}', qos=1).wait_for_publish(10)
-    assert 'topic=out lack="QoS 2"' in running.wait_line("output_reduced", 20)
+    assert 'topic=out lack="QoS 2" remedy="allow it at the broker' in running.wait_line("output_reduced", 20)
     wait_until(lambda: [topic for topic, *_ in listener.got] == ["out"], 20, "the output")
     running.signal(signal.SIGINT)
     assert running.wait(20) == 0

@@ -145,7 +145,8 @@ TEST(whatever_fails_each_result_comes_once_and_is_right)
     uint64_t first = test_setting("SIM_SEED", 1), count = test_setting("SIM_SEEDS", TEST_MANY(30, 6));
     struct whole_counts sum = { 0 };
     for (uint64_t seed = first; seed < first + count; seed++) {
-        struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = WHOLE_WORKERS + 1, .seed = seed, .model = &whole_model });
+        struct cluster_options options = { .coordinators = 3, .workers = WHOLE_WORKERS + 1, .seed = seed, .model = &whole_model };
+        struct cluster *cluster = cluster_new(&options);
         if (seed % 2 == 0) whole_broker_reuse_ids(broker_of(cluster));
         INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
         sim_run_ms(cluster->sim, 2000);

@@ -233,8 +233,8 @@ static void lane_check_session(struct lane *lane, bool has_session)
     if (has_session || !lane->has_session) return;
     lane->has_session = false;
     uint64_t times = atomic_fetch_add_explicit(&lane->sessions_lost, 1, memory_order_relaxed) + 1;
-    log_event(EVENT_SESSION_LOST, "pipeline=%s connector=%s client_id=%s times=%" PRIu64, log_quote(lane->instance->label), lane->name,
-              log_quote(lane->client_id), times);
+    log_event(EVENT_SESSION_LOST, "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " remedy=%s", log_quote(lane->instance->label), lane->name,
+              log_quote(lane->client_id), times, log_quote("let the broker save its sessions, and keep them longer than an outage lasts"));
 }
 static void lane_check_qos(struct lane *lane)
 {

@@ -198,8 +198,9 @@ static void gap_say(struct instance *instance, struct text topic, uint64_t numbe
     instance->last_gap_line_ms = now_ms;
     text_builder_clear(&instance->scratch);
     text_append(&instance->scratch, topic);
-    log_event(EVENT_INPUT_GAP, "pipeline=%s topic=%s missing=%" PRIu64 " before=%" PRIu64, log_quote(instance->label),
-              log_quote(text_builder_cstr(&instance->scratch)), missing, number);
+    log_event(EVENT_INPUT_GAP, "pipeline=%s topic=%s missing=%" PRIu64 " before=%" PRIu64 " remedy=%s", log_quote(instance->label),
+              log_quote(text_builder_cstr(&instance->scratch)), missing, number,
+              log_quote("look at the device, and at the queue limit and message expiry of the broker"));
 }
 static void lane_watch_numbers(struct lane *lane, const struct connection_message *message, const struct pipeline_result *result, uint64_t now_ms)
 {
@@ -329,9 +330,10 @@ static void limits_say(struct instance *instance)
     const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
     uint64_t reached = c->errors_eval + c->outputs_dropped_topic + c->outputs_dropped_size + instance->forgotten + c->events_early;
     if (!must_say(instance, &instance->limits_said, reached)) return;
-    log_event(EVENT_PIPELINE_ERROR,
-              "pipeline=%s evaluations=%" PRIu64 " outputs_without_topic=%" PRIu64 " outputs_too_large=%" PRIu64 " forgotten=%" PRIu64 " events_early=%" PRIu64,
-              log_quote(instance->label), c->errors_eval, c->outputs_dropped_topic, c->outputs_dropped_size, instance->forgotten, c->events_early);
+    const char *remedy = instance->forgotten > 0 ? "shorter windows, fewer fields, or more replicas with a partition_key" : "perun trace shows the inputs";
+    log_event(EVENT_PIPELINE_ERROR, "pipeline=%s evaluations=%" PRIu64 " outputs_without_topic=%" PRIu64 " outputs_too_large=%" PRIu64 " forgotten=%" PRIu64
+              " events_early=%" PRIu64 " remedy=%s", log_quote(instance->label), c->errors_eval, c->outputs_dropped_topic, c->outputs_dropped_size,
+              instance->forgotten, c->events_early, log_quote(remedy));
 }
 static void late_say(struct instance *instance)
 {

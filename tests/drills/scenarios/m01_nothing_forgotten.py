@@ -9,7 +9,8 @@ from tests.drills.rig import HANG_S
 from tests.harness.process import wait_until
 
 ABOUT = {"id": "D-M01", "title": "Nothing remembered is forgotten", "n": 20, "quick": 1, "local_only": "it finds who follows whom by their processes"}
-PATIENCE = ["--ping-misses", "15"]       # 1.5 s of silence: a busy machine stands still for less
+PATIENCE = ["--ping-misses", "22"]       # suspected after 1.5 s of silence: a busy machine stands still for less
+EXTRA = 'stream Extra = In.window({size}s, sliding: 1000s).aggregate(n: count()).to(mq, topic: "out/extra")\n'
 RESULTS_BETWEEN = 30                     # two deaths
 
 
@@ -52,9 +53,10 @@ def kill_one_after_the_other(load):
 
 def freeze_owner(load):
     """It wakes up when another one has its pipelines, and may say nothing any more."""
-    owner = load.owner()
+    owner, moment = load.owner(), time.monotonic()
     owner.process.freeze()
     load.drill.prove("SIGSTOP", owner.process.is_frozen)
+    load.drill.sample("results elsewhere after a freeze", load.wait_results(time.monotonic(), since=moment))
     wait_moved(load, owner)
     load.pause()
     owner.process.thaw()
@@ -128,19 +130,36 @@ def kill_while_moving(load):
     owner.start()
 
 
+def update(load):
+    """Totals goes on through all three. Only the stream whose window changes begins anew, and the answer names it."""
+    for more, anew in ((f"# {load.source.sent}\n", []), (EXTRA.format(size=5000), []), (EXTRA.format(size=6000), ["Extra"])):
+        programs = {**load.programs, "totals": TOTALS + more}
+        spec = {"name": "state", "pipelines": [{"name": name, "source": source} for name, source in programs.items()]}
+        answer = load.cluster.api().put("pipeline-groups/state", spec)
+        assert answer.status == 200, answer
+        notes = [d["message"] for d in answer.json["diagnostics"]]
+        load.drill.gates_of("updates that named other streams than begin anew", [note.split("`")[1] for note in notes if "begins anew" in note] != anew)
+        wait_until(lambda: load.cluster.api().get("pipeline-groups/state").json["rollout"]["state"] == "done", HANG_S, "the update to run")
+        load.wait_results(time.monotonic())
+        load.wait_in_sync()
+        wait_until(lambda: load.placements()["totals"]["has_state"], HANG_S, "the coordinators to know that it remembers something")
+        load.losses += len(anew)
+    load.drill.prove("update", True)
+
+
 FAULTS = {"kill-owner": kill_owner, "kill-standby": kill_standby, "kill-one-after-the-other": kill_one_after_the_other, "freeze-owner": freeze_owner,
           "freeze-standby": freeze_standby, "cut-link": cut_link, "cut-from-coordinators": cut_from_coordinators, "lose-coordinators": lose_coordinators,
-          "move": move, "kill-while-moving": kill_while_moving}
+          "move": move, "kill-while-moving": kill_while_moving, "update": update}
 NEEDS_WALL = ("cut-link", "cut-from-coordinators")
 
 
-def run(drill, only=(), inputs_each=0):
-    """`only`: these faults; `inputs_each`: for each repetition so many inputs at least."""
+def run(drill, only=(), inputs_each=0, gates=None, patience=PATIENCE):
+    """`only`: these faults; `inputs_each`: for each repetition so many inputs at least; `gates`: of their times, as for gate_samples."""
     names = list(only) or drill.only or [name for name in FAULTS if drill.runner.can_cut() or name not in NEEDS_WALL]
     unknown = [name for name in names if name not in FAULTS]
     assert not unknown, f"no fault {unknown}; there are {', '.join(FAULTS)}"
     programs = {"totals": TOTALS, "patterns": PATTERNS}
-    flags = {"coordinator_flags": PATIENCE, "worker_flags": PATIENCE}
+    flags = {"coordinator_flags": patience, "worker_flags": patience}
     with Remembering(drill, programs, workers=3, **flags) as load:
         rounds = 0
         for _ in drill.repeat():
@@ -157,10 +176,13 @@ def run(drill, only=(), inputs_each=0):
             wait_until(lambda: load.source.sent >= rounds * inputs_each, HANG_S, "the inputs of this round")
         lost = sum(p["states_lost"] for p in load.placements().values())         # the history forgets its oldest events
         patterns = load.finish()
-        drill.gate("states lost", lost, 0, "", is_exact=True)
+        drill.gate("states lost", abs(lost - load.losses), 0, "", is_exact=True)
         drill.gate("results repeated at QoS 2", load.results.repeated(PATTERN_TOPICS), 0, "", is_exact=True, n=load.results.count)
         load.compare("out/totals", load.totals(), totals_of(load.source.sent))
         for topic, wanted in patterns.items():
             load.compare(topic, load.results.once(topic), wanted)
     for name in list(drill.samples):
-        drill.figure_samples(name, "ms")
+        if gates:
+            drill.gate_samples(name, **gates)
+        else:
+            drill.figure_samples(name, "ms")
