@@ -380,6 +380,10 @@ static void look_at_counts(struct doctor *d)
         found_count(d, FOUND_INPUTS_MISSING, path, json_u64_or(p, "missing", 0), "input");
         found_count(d, FOUND_EVENTS_LOST, path, json_u64_or(p, "lost", 0), "event");
         found_count(d, FOUND_SESSION_LOST, path, json_u64_or(p, "sessions_lost", 0), "time");
+        for (const struct json *health = json_first(json_get(p, "connector_health")); health != NULL; health = json_next(health)) {
+            const char *lack = json_text_or(health, "outputs_lack", NULL);
+            if (lack != NULL) found(d, FOUND_OUTPUT_REDUCED, path, lack);
+        }
     }
 }
 

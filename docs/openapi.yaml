@@ -528,7 +528,8 @@ schemas:
   ConnectorHealth:
     properties:
       {connector_name: string, connector_type: string, connected: boolean, last_error: [string, "null"], messages_received: integer,
-       seconds_since_last_message: integer}
+       seconds_since_last_message: integer, outputs_lack: string}
+    optional: [outputs_lack]
   ScalingPolicy:
     properties: &scaling_policy
       {min_workers: integer, max_workers: integer, up_threshold: number, down_threshold: number, cooldown_secs: integer, webhook_url: [string, "null"]}

@@ -80,6 +80,7 @@ static struct wire_connector_health health_of(const struct filling *f, const str
         .connector_type = copy(f->arena, connection->connector_type),
         .is_connected = connection->is_connected,
         .last_error = copy(f->arena, connection->last_error),
+        .outputs_lack = connection->outputs_lack,
         .messages_received = connection->messages_received,
         .seconds_since_last_message = f->now_wall_ms > last_ms ? (f->now_wall_ms - last_ms) / 1000 : 0,
     };

@@ -8,6 +8,7 @@ struct wire_connector_health {
     const char *connector_type;
     bool is_connected;
     const char *last_error;              /* optional */
+    const char *outputs_lack;            /* optional: what the broker does not have, and outputs went without */
     uint64_t messages_received;
     uint64_t seconds_since_last_message;
 };

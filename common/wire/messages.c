@@ -176,6 +176,7 @@ static const struct wire_field health_rows[] = {
     { .key = "connector_type", WIRE_TEXT, AT(wire_connector_health, connector_type), WIRE_NEEDED },
     { .key = "connected", WIRE_BOOL, AT(wire_connector_health, is_connected), WIRE_NEEDED },
     { .key = "last_error", WIRE_CUT, AT(wire_connector_health, last_error) },
+    { .key = "outputs_lack", WIRE_CUT, AT(wire_connector_health, outputs_lack) },
     { .key = "messages_received", WIRE_U64, AT(wire_connector_health, messages_received), WIRE_NEEDED },
     { .key = "seconds_since_last_message", WIRE_U64, AT(wire_connector_health, seconds_since_last_message), WIRE_NEEDED },
 };

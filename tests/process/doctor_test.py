@@ -93,6 +93,21 @@ def test_what_is_wrong_with_pipelines_is_said_with_the_command_that_mends_it():
         assert told.index("critical") < told.index("warning") and told.splitlines()[-1].endswith(" (coordinators 1, workers 1, pipelines 5)")
 
 
+def test_a_broker_without_qos_2_is_found():
+    with Cluster(coordinators=1, workers=1) as cluster:
+        cluster.broker.config.write_text(cluster.broker.config.read_text() + "max_qos 1\n")
+        cluster.broker.restart()
+        cluster.add_mqtt_connector()
+        source = 'stream S = SensorReading.from(mq, topic: "in/0").to(mq, topic: "out", qos: 2)\n'
+        assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": source}]}).status == 201
+        wait_until(lambda: cluster.placements()["g/p"][1] == "Running", 30, "it to run")
+        events = Source(cluster.broker.port, ["in/0"]).publish(1)
+        events.wait_acked()
+        events.close()
+        found = wait_for(cluster.peer_urls, "output_reduced")[1]["output_reduced"]
+        assert (found["subjects"], found["cause"]) == (["g/p"], "QoS 2")
+
+
 def test_two_coordinators_and_a_worker_of_another_version_that_speaks_rest():
     with Cluster(coordinators=2, workers=1, broker=False) as cluster:
         former = {"worker_id": "former", "address": f"http://127.0.0.1:{free_port()}", "api_key": "", "version": "0.0.1",

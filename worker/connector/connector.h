@@ -87,7 +87,7 @@ struct connection_events {               /* borrowed until on_closed; never call
     void (*on_settled)(void *self, uint32_t failed);     /* publications were acknowledged, or given up; see connection.settled */
     /* Of each that on_settled will count as failed. These two may come inside publish and flush: nothing may be published from there. */
     void (*on_refused)(void *self, const struct connection_publication *publication, const char *reason);
-    void (*on_reduced)(void *self, struct text topic, const char *lack);         /* the broker does not have that: it goes without, as others will */
+    void (*on_reduced)(void *self, struct text topic, const char *lack);         /* a literal: the broker lacks that; it goes without, as others will */
     void (*on_room)(void *self);         /* is_full was true and no longer is */
     void (*on_drained)(void *self);      /* see connection_class.drain */
     /* Right before on_closed, of each publication that was not acknowledged, the oldest first. NULL: nobody wants them. */

@@ -150,9 +150,10 @@ void instance_send_letters(struct instance *instance)
 }
 void lane_on_reduced(void *self, struct text topic, const char *lack)
 {
-    const struct lane *lane = self;
+    struct lane *lane = self;
     char shown_topic[SHOWN_TOPIC_BYTES];
     show_topic(shown_topic, topic);
+    atomic_store_explicit(&lane->outputs_lack, lack, memory_order_relaxed);
     log_event(EVENT_OUTPUT_REDUCED, "pipeline=%s connector=%s topic=%s lack=%s remedy=%s", log_quote(lane->instance->label), lane->name,
               log_quote(shown_topic), log_quote(lack), log_quote("allow it at the broker, or ask for less in .to"));
 }

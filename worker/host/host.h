@@ -160,6 +160,7 @@ struct host_connection_view {            /* connector health of api 5.3 and peru
     const char *connector_type;
     bool is_connected;
     const char *last_error;              /* NULL: none */
+    const char *outputs_lack;            /* what the broker does not have, and outputs went without; NULL: nothing */
     uint64_t messages_received;
     uint64_t last_message_wall_ms;       /* 0: none yet */
     uint64_t inflight_messages;          /* outputs sent, not acknowledged by the broker */

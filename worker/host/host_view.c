@@ -16,6 +16,7 @@ static void lane_add_to(const struct lane *lane, struct host_connection_view *ou
     uint64_t last_ms = stat_read(&lane->stats.last_message_wall_ms);
     out->is_connected &= lane->is_connected;
     if (out->last_error == NULL) out->last_error = lane->last_error;
+    if (out->outputs_lack == NULL) out->outputs_lack = atomic_load_explicit(&lane->outputs_lack, memory_order_relaxed);
     if (last_ms > out->last_message_wall_ms) out->last_message_wall_ms = last_ms;
     out->messages_received += stat_read(&lane->stats.messages_received);
     out->inflight_messages += stat_read(&lane->stats.inflight_messages);

@@ -83,6 +83,7 @@ struct lane {                            /* one connection of an instance; sever
     _Atomic uint64_t reconnects;
     _Atomic uint64_t takeovers;
     _Atomic uint64_t sessions_lost;      /* by the broker, while the connection was down */
+    const char *_Atomic outputs_lack;    /* as on_reduced said last; NULL: nothing */
     /* data thread */
     struct connection *connection;       /* NULL: not open, or closed */
     enum lane_phase phase;

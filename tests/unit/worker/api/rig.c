@@ -129,6 +129,10 @@ int host_follow(struct host *host, const char *pipeline_id, uint64_t epoch, stru
     (void)host, (void)pipeline_id, (void)epoch, (void)request;
     return ERR_BUSY;
 }
+int host_trace_rest(const struct host *host UNUSED, const char *pipeline_id UNUSED, struct host_trace_place after UNUSED, struct json_writer *w UNUSED)
+{
+    return ERR_NOT_FOUND;
+}
 int host_trace(struct host *host UNUSED, const char *pipeline_id UNUSED, struct host_trace_place after UNUSED, struct json_writer *w UNUSED)
 {
     return ERR_BUSY;
