@@ -94,8 +94,9 @@ def test_all_workers_die_at_once_and_nothing_is_forgotten(tmp_path, qos):
             for worker in sorted(cluster.workers, key=lambda w: (w.id == heir, w.id == owner), reverse=at % 4 > 1):
                 worker.start()
                 wait_until(lambda w=worker: cluster.api().get(f"workers/{w.id}").json["status"] == "ready", 30, f"{worker.id} to be back")
+        wait_until(lambda: source.sent > LONG, 30, "the long window to be full")
         wanted = finish(source, results)
-        assert source.sent > LONG and differences(results.results if qos == 2 else once(results.results), wanted) == []
+        assert differences(results.results if qos == 2 else once(results.results), wanted) == []
         assert cluster.events_of("state_lost") == []
 
 

@@ -212,7 +212,7 @@ static void on_packet(struct client *client, const struct mqtt_frame *frame, str
     struct whole_broker *b = client->broker;
     struct mqtt_publish publish;
     enum mqtt_type type = mqtt_frame_type(frame);
-    uint16_t id = body.length < 2 ? 0 : (uint16_t)(body.data[0] << 8 | body.data[1]);
+    uint16_t id = (uint16_t)(body.length < 2 ? 0 : body.data[0] << 8 | body.data[1]);
     b->is_subscribed |= type == MQTT_SUBSCRIBE;
     if (type == MQTT_CONNECT) on_connect(client, body);
     else if (type == MQTT_PUBACK) on_puback(b, id);
