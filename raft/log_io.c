@@ -216,7 +216,7 @@ static void on_spare_made(struct work *work)
 
 static void maybe_make_spare(struct log_io *log)
 {
-    if (!log->is_spare_wanted || log->spare >= 0 || log->is_making_spare || log->is_closing || uv_now(log->options.loop) < log->spare_retry_ms) return;
+    if (!log->is_spare_wanted || log->is_making_spare || log->spare >= 0 || log->is_closing || uv_now(log->options.loop) < log->spare_retry_ms) return;
     log->is_making_spare = true;
     log->spare_number = log->store.log.next_number++;
     begin_work(log, &log->spare_work, make_spare, on_spare_made);
