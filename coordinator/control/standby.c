@@ -4,8 +4,10 @@
  * The log decides. Once the current worker has said that its standby is in sync it publishes nothing that this one does not know, until it is told that
  * the standby is none any more. So if the loss of the current worker comes first in the log, the standby has everything; if the end of the standby does,
  * nobody will look for anything there. What else is assigned ends it, but for a planned move to a third worker: until the source has stopped the standby
- * is next if that dies, and after that if the target says that it did not get what the source had. */
+ * is next if that dies, and after that if the target says that it did not get what the source had. And for an update in
+ * place: it follows what ran before, until the worker asks for its end in order to replace that. */
 #include "common/base/mem.h"
+#include "common/base/rng.h"
 #include "coordinator/control/machine.h"
 
 #define STEADY_MS 10000u               /* one that was in sync for so long has not failed in a row */
@@ -37,19 +39,24 @@ static bool may_get_one(const struct instance *instance)
     return is_settled && instance->standby.worker == NULL && !list_is_empty(&instance->standby.wanted);
 }
 
+static void place(struct change *change, struct instance *instance, struct worker *worker)
+{
+    instance->standby.worker = worker;
+    list_append(&worker->standbys, &instance->standby.node);
+    worker->standbys_count++;
+    tell_workers(change, instance);
+    standby_look(change->c, instance);
+}
+
 bool standby_begin(struct change *change, struct instance *instance, struct worker *worker)
 {
     struct standby *standby = &instance->standby;
     if (!may_get_one(instance) || worker == NULL || worker == instance->current.worker) return false;
     if (!worker_takes_work(worker) || worker_load(worker) >= worker->max_pipelines) return false;
-    standby->worker = worker;
     standby->epoch = ++instance->last_epoch;
     standby->seq = 0;
     standby->since_ms = change->cmd->at_ms;
-    list_append(&worker->standbys, &standby->node);
-    worker->standbys_count++;
-    tell_workers(change, instance);
-    standby_look(change->c, instance);
+    place(change, instance, worker);
     return true;
 }
 
@@ -112,7 +119,9 @@ void standby_step_in(struct change *change, struct instance *instance, const cha
 {
     struct worker *worker = instance->standby.worker;
     uint64_t epoch = instance->standby.epoch;
+    bool is_former = instance_is_former_followed(instance);
     release(change, instance);
+    if (is_former) rollout_put_off(change, instance);
     standby_has_taken_over(instance, worker, epoch);
     instance_fail_over(change, instance, worker, epoch, migration_id);
 }
@@ -121,14 +130,22 @@ void standby_step_in(struct change *change, struct instance *instance, const cha
 bool standby_take_over(struct change *change, struct instance *instance, const char *migration_id)
 {
     if (!instance->standby.is_in_sync || instance_is_gone(instance)) return false;
+    if (instance_is_former_followed(instance) && instance_former(instance) == NULL) return false;        /* there is no way back to that */
     standby_step_in(change, instance, migration_id);
     return true;
 }
 
+/* Where it is, with the program that it has; perhaps it waits for a connector, and is tried elsewhere for that. */
+static bool is_in_place(const struct instance *instance)
+{
+    bool is_tried = migration_is_trial(instance->migration) && instance->handover == HANDOVER_PREPARING;
+    bool is_calm = (instance->target.worker == NULL || is_tried) && instance->roll == ROLL_NONE && !instance->has_left;
+    return is_calm && instance->current.program == NULL && !worker_is_lost(instance->current.worker);
+}
+
 static bool runs_undisturbed(const struct instance *instance)
 {
-    bool is_calm = instance->status == INSTANCE_RUNNING && instance->target.worker == NULL && instance->roll == ROLL_NONE && !instance->has_left;
-    return is_calm && instance->current.program == NULL && !worker_is_lost(instance->current.worker);
+    return instance->status == INSTANCE_RUNNING && instance->target.worker == NULL && is_in_place(instance);
 }
 
 /* A rebalance is worth no outage: its target must show first that it reaches the brokers. */
@@ -141,6 +158,7 @@ bool standby_stays(const struct change *change, const struct instance *instance,
 {
     bool is_planned = reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE;
     bool is_there = instance->standby.is_in_sync && instance->standby.worker != target;
+    if (change->c->format >= CONTROL_FORMAT_WAITING && reason == MOVE_CONNECTOR_FAILURE) return is_there && is_in_place(instance);
     return change->c->format >= CONTROL_FORMAT_GUARD && is_planned && is_there && runs_undisturbed(instance);
 }
 
@@ -152,6 +170,69 @@ bool standby_switch(struct change *change, struct instance *instance, struct wor
     release(change, instance);
     instance_switch(change, instance, target, epoch, reason, migration_id);
     return true;
+}
+
+/* ---- updates ---- */
+
+bool instance_is_former_followed(const struct instance *instance)
+{
+    return instance->standby.worker != NULL && instance->standby.epoch < instance->current.epoch && instance->previous.count > 0;
+}
+
+struct standby standby_before_update(const struct instance *instance)
+{
+    const struct standby *standby = &instance->standby;
+    bool is_there = instance->target.worker == NULL && instance->current.program == NULL;
+    bool follows_first = instance_is_former_followed(instance) || instance->status == INSTANCE_RUNNING;
+    if (!standby->is_in_sync || !is_there || !follows_first) return (struct standby){ 0 };
+    return (struct standby){ .worker = standby->worker, .epoch = standby->epoch, .seq = standby->seq, .since_ms = standby->since_ms };
+}
+
+void standby_after_update(struct change *change, struct instance *instance, const struct standby *before, const struct worker *source)
+{
+    struct standby *standby = &instance->standby;
+    bool is_there = instance->current.worker == source && instance->target.worker == NULL && instance->current.program == NULL;
+    if (change->c->format < CONTROL_FORMAT_WAITING || before->worker == NULL || !is_there || instance_former(instance) == NULL) return;
+    INVARIANT(standby->worker == NULL && before->epoch < instance->current.epoch);
+    standby->epoch = before->epoch;
+    standby->seq = before->seq;
+    standby->since_ms = before->since_ms;
+    standby->is_in_sync = true;
+    place(change, instance, before->worker);
+}
+
+/* ---- a silent worker: a suspicion is enough, for a wrong one costs a switch or a copy, and no state ---- */
+
+static bool may_leave_source(const struct instance *instance)
+{
+    return instance->standby.is_in_sync && is_in_place(instance);
+}
+
+bool worker_is_half_of_a_pair(const struct worker *worker)
+{
+    LIST_EACH(node, &worker->assigned)
+        if (may_leave_source(container_of(node, struct instance, current.node))) return true;
+    LIST_EACH(node, &worker->standbys)
+        if (runs_undisturbed(container_of(node, struct instance, standby.node))) return true;
+    return false;
+}
+
+void standby_leave_out(struct change *change, struct worker *worker, uint64_t seed)
+{
+    struct rng ids;
+    rng_init(&ids, seed);
+    LIST_EACH(node, &worker->standbys) {
+        struct instance *instance = container_of(node, struct instance, standby.node);
+        if (runs_undisturbed(instance)) standby_end(change, instance, "its worker was silent", true);
+    }
+    LIST_EACH(node, &worker->assigned) {
+        struct instance *instance = container_of(node, struct instance, current.node);
+        char migration_id[RNG_UUID_BYTES];
+        if (!may_leave_source(instance)) continue;
+        rng_uuid(&ids, migration_id);
+        standby_step_in(change, instance, migration_id);
+        mem_replace(&instance->standby.failed_worker, worker->id);
+    }
 }
 
 /* ---- what is said about it ---- */
@@ -172,7 +253,8 @@ void standby_told(struct change *change, struct instance *instance, const struct
     struct standby *standby = &instance->standby;
     if (!instance_lacks_standby_news(instance, worker, report->epoch, report->standby, report->standby_lost)) return;
     if (report->standby_lost == standby->epoch) {
-        standby_end(change, instance, "it did not answer the worker that it follows", true);
+        if (instance_is_former_followed(instance) && report->error == NULL) standby_end(change, instance, NULL, false);      /* the update is ready */
+        else standby_end(change, instance, "it did not answer the worker that it follows", true);
         return;
     }
     standby->is_in_sync = true;
@@ -204,7 +286,6 @@ const char *instance_standby_obstacle(const struct control *c, const struct inst
     if (!instance_can_remember(instance) || instance->standby.worker != NULL) return NULL;
     if (c->format < CONTROL_FORMAT_STANDBY) return "a coordinator of an older version is a member";
     if (instance->status != INSTANCE_RUNNING) return instance->current.is_running ? "its update waits" : "it does not run";
-    if (instance->group->rollout.state == ROLLOUT_ROLLING) return "its group is being updated";
     if (!has_another_worker(c, instance->current.worker)) return "only one worker";
     return instance->standby.error != NULL ? instance->standby.error : "no other worker has room and the labels for it";
 }

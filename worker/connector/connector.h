@@ -87,7 +87,7 @@ struct connection_events {               /* borrowed until on_closed; never call
     void (*on_settled)(void *self, uint32_t failed);     /* publications were acknowledged, or given up; see connection.settled */
     /* Of each that on_settled will count as failed. These two may come inside publish and flush: nothing may be published from there. */
     void (*on_refused)(void *self, const struct connection_publication *publication, const char *reason);
-    void (*on_reduced)(void *self, struct text topic, const char *lack);         /* the broker does not have that: it goes without, as others will */
+    void (*on_reduced)(void *self, struct text topic, const char *lack);         /* a literal: the broker lacks that; it goes without, as others will */
     void (*on_room)(void *self);         /* is_full was true and no longer is */
     void (*on_drained)(void *self);      /* see connection_class.drain */
     /* Right before on_closed, of each publication that was not acknowledged, the oldest first. NULL: nobody wants them. */
@@ -171,6 +171,7 @@ struct connection {                      /* first member of what a class opens *
     const struct outbox *outbox;         /* the class's: what is not settled. NULL: publications are settled at once */
     uint64_t settled;                    /* at on_settled: publications that are done, with all that were made before them */
     uint8_t qos_max;                     /* at on_subscribed: the highest that the broker grants */
+    bool is_muted;                       /* set by its owner: no publication is written or released, until that is taken back and `resume` is called */
     bool was_reached;                    /* at on_ended: the other side is there and in trouble itself, so it would be for any worker */
 };
 

@@ -45,6 +45,7 @@ struct host_options {
     const char *state_dir;               /* copied; what pipelines remember survives the process there; NULL: it does not */
     bool is_state_synced;                /* it is on the disk before anything leaves: a power cut costs nothing */
     enum host_link link;                 /* at first */
+    uint32_t silence_ms;                 /* a standby that answers nothing for so long is given up; 0: a second */
     const struct vpl_files *files;       /* that programs may import, or NULL; borrowed, used on the thread pool */
     const struct tls_files *peers;       /* for connections to other workers; borrowed until host_close is done; NULL: those of the system */
     bool is_local;                       /* `perun run`: console and file sinks are allowed, client_id is used as it is */
@@ -96,7 +97,7 @@ MUST_CHECK int host_give_state(struct host *host, const char *pipeline_id, const
 /* ---- standbys (docs/adr/0013) ---- */
 /* Which worker follows what runs here at this epoch, or none. */
 void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *standby);
-#define HOST_FOLLOW_PROTOCOL "perun-standby-1"           /* of the tunnel: another form of what is told gets another number */
+#define HOST_FOLLOW_PROTOCOL "perun-standby-2"           /* of the tunnel: another form of what is told gets another number */
 /* The worker that runs the pipeline wants `epoch`, a standby here, to follow. 0: the request is dead, and a tunnel now. ERR_NOT_FOUND; ERR_BUSY: it
  * is not ready yet. */
 MUST_CHECK int host_follow(struct host *host, const char *pipeline_id, uint64_t epoch, struct http_request *request);
@@ -159,6 +160,7 @@ struct host_connection_view {            /* connector health of api 5.3 and peru
     const char *connector_type;
     bool is_connected;
     const char *last_error;              /* NULL: none */
+    const char *outputs_lack;            /* what the broker does not have, and outputs went without; NULL: nothing */
     uint64_t messages_received;
     uint64_t last_message_wall_ms;       /* 0: none yet */
     uint64_t inflight_messages;          /* outputs sent, not acknowledged by the broker */

@@ -233,8 +233,8 @@ static void lane_check_session(struct lane *lane, bool has_session)
     if (has_session || !lane->has_session) return;
     lane->has_session = false;
     uint64_t times = atomic_fetch_add_explicit(&lane->sessions_lost, 1, memory_order_relaxed) + 1;
-    log_event(EVENT_SESSION_LOST, "pipeline=%s connector=%s client_id=%s times=%" PRIu64, log_quote(lane->instance->label), lane->name,
-              log_quote(lane->client_id), times);
+    log_event(EVENT_SESSION_LOST, "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " remedy=%s", log_quote(lane->instance->label), lane->name,
+              log_quote(lane->client_id), times, log_quote("let the broker save its sessions, and keep them longer than an outage lasts"));
 }
 static void lane_check_qos(struct lane *lane)
 {
@@ -251,6 +251,7 @@ static void on_connected(void *self, bool has_session)
     if (lane->phase != LANE_CONNECTING) return;
     lane_check_session(lane, has_session);
     recent_on_connected(&lane->recent);
+    standby_ask_first(lane);
     struct takeover_others others = lane_others(lane);
     if (takeover_on_up(&lane->takeover, &others, uv_now(&lane->instance->thread->loop))) lane_say_stolen(lane);
     gate_answered(&lane->gate, true);
@@ -551,9 +552,10 @@ static void on_closed(void *self)
 void instance_close(struct instance *instance, enum connection_close how)
 {
     if (instance->is_closing) return;
-    if (!instance->is_handed_over) instance_set_standby(instance, 0, NULL);      /* nobody goes on with what is held */
+    if (!instance->is_handed_over) instance_set_standby(instance, 0, NULL, 0);   /* nobody goes on with what is held */
     instance->is_closing = true;
     instance->how = how;
+    if (instance->standby != NULL) standby_flush(instance);
     (void)uv_timer_stop(&instance->timer);
     if (!settles(instance)) instance_close_step(instance);
 }

@@ -83,6 +83,7 @@ struct lane {                            /* one connection of an instance; sever
     _Atomic uint64_t reconnects;
     _Atomic uint64_t takeovers;
     _Atomic uint64_t sessions_lost;      /* by the broker, while the connection was down */
+    const char *_Atomic outputs_lack;    /* as on_reduced said last; NULL: nothing */
     /* data thread */
     struct connection *connection;       /* NULL: not open, or closed */
     enum lane_phase phase;
@@ -93,6 +94,7 @@ struct lane {                            /* one connection of an instance; sever
     bool is_drained;                     /* its broker session is empty and stays so */
     bool is_allowed;                     /* may connect: from the assignment, then anew after each end */
     bool has_been_up;
+    uint64_t connections;                /* that came about */
     bool has_session;                    /* the broker should have one with its subscriptions: of before the instance, or since it was ready */
     uint32_t failures;                   /* attempts in a row that came to nothing */
     uint32_t short_lives;                /* connections in a row that ended soon, the broker being there */
@@ -152,6 +154,9 @@ struct dead_letter_target {
     uint32_t lane;                       /* PROGRAM_NONE: nowhere */
     char *topic;
 };
+struct state_series {                    /* of one that can remember; NULL: not measured */
+    struct metric *ack_seconds, *log_bytes, *diverged, *outputs_repeated;
+};
 struct instance {
     /* constant once made */
     char *pipeline_id, *group, *name;
@@ -176,6 +181,7 @@ struct instance {
     bool has_no_journal;                 /* the control loop's, too: it has looked */
     bool is_state_settled;               /* and this too: it has read what was remembered before it, or cannot have it */
     struct metric *processing_seconds;   /* NULL: not measured */
+    struct state_series series;
     /* any thread */
     struct shared_counts counts;
     _Atomic uint32_t taps;               /* how many watch the outputs */
@@ -198,6 +204,7 @@ struct instance {
     bool has_told_state;                 /* REPORT_REMEMBERS */
     struct standby *standby;             /* standby.c; NULL: there never was one */
     struct following *following;         /* follower.c: it has no connections and is the standby of another one; NULL: it is not */
+    uint64_t outputs_hash;               /* of what its engine has published since the copy for a standby was made */
     struct journal *journal;             /* journal.c; NULL: what it remembers is not on disk */
     const char *state_dir;               /* for that; NULL: none */
     bool is_state_synced;                /* and on the disk at once */

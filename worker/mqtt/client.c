@@ -144,7 +144,7 @@ void client_on_released(struct mqtt_client *c, uint16_t id)
 static void client_send_waiting(struct mqtt_client *c)
 {
     struct outbox_item item;
-    while (client_is_up(c) && c->outbox.sent < c->places && outbox_peek(&c->outbox, &item))
+    while (client_is_up(c) && !c->base.is_muted && c->outbox.sent < c->places && outbox_peek(&c->outbox, &item))
         if (!client_write_publication(c, &item)) break;
     if (client_is_up(c) && c->waiting_acks.length > 0) client_release_acks(c);
     if (client_is_up(c) && c->waiting_completes.length > 0 && !c->once.is_recovering) client_release_completes(c);
@@ -194,7 +194,7 @@ void client_on_done(struct mqtt_client *c, uint64_t position)
 static void client_recover(struct mqtt_client *c)
 {
     bool has_taken_all = c->once.has_all_come && (!c->is_paused || client_has_many(c));
-    if (!has_taken_all || client_is_asking(c)) return;
+    if (!has_taken_all || client_is_asking(c) || c->base.is_muted) return;
     uint64_t position = 0;
     uint16_t id;
     while (outbox_next_id(&c->outbox, &position, &id)) {
@@ -481,8 +481,8 @@ static void client_open_link(struct mqtt_client *c)
     c->sent_ms = 0;
     c->read_ms = client_now_ms(c);
     for (uint32_t i = 0; i < c->window; i++) c->positions[i] = UINT64_MAX;
-    c->link = tcp_link_open(&c->base.options.thread->loop, &(struct tcp_link_target){ c->mqtt.host, c->mqtt.port, c->tls, c->mqtt.silence_ms },
-                            &link_events, c);
+    struct tcp_link_target target = { .host = c->mqtt.host, .port = c->mqtt.port, .tls = c->tls, .silence_ms = c->mqtt.silence_ms };
+    c->link = tcp_link_open(&c->base.options.thread->loop, &target, &link_events, c);
     (void)uv_timer_start(&c->timer, on_timer, c->mqtt.answer_ms, 0);
 }
 static void client_connect(struct connection *connection)
