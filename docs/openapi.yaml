@@ -344,6 +344,8 @@ schemas:
       cpu_cores: integer
       assigned_pipelines: {items: string}
       events_processed: integer
+      memory_used_bytes: integer
+      memory_limit_bytes: integer
       status_reason: {enum: worker_reason}
       status_since: Time
       flapping: boolean
@@ -512,6 +514,15 @@ schemas:
       active_pipeline_groups: integer
       total_events_processed: integer
       events_per_second: number
+      events_in: integer
+      events_out: integer
+      events_filtered: integer
+      errors: integer
+      rejected: integer
+      missing: integer
+      unaccounted: integer
+      repeated: integer
+      lost: integer
   PipelineMetrics:
     properties:
       pipeline_name: string
@@ -524,6 +535,7 @@ schemas:
       rejected: integer
       missing: integer
       unaccounted: integer
+      repeated: integer
       lost: integer
       sessions_lost: integer
       connector_health: {items: ConnectorHealth}

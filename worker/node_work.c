@@ -101,6 +101,7 @@ static void fill_one(void *arg, const struct host_view *view)
         .rejected = view->counts.events_dead_lettered,
         .missing = view->counts.input_gaps,
         .unaccounted = host_unaccounted(&view->counts),
+        .repeated = view->counts.input_repeats,
         .lost = view->counts.lost,
         .sessions_lost = view->sessions_lost,
         .health = health,

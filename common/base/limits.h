@@ -51,6 +51,7 @@
 #define LIMIT_CHECKPOINT_BYTES_MAX (11u << 20)           /* base64 of it fits into LIMIT_BODY_BATCH_BYTES_MAX */
 #define LIMIT_REPORTS_EARLY_MAX 1000u                    /* of instances that a coordinator does not know yet; more are not taken */
 #define LIMIT_HISTORY_EVENTS_MAX 10000u
+#define LIMIT_WAITING_NAMED_MAX 20u      /* pipelines that the event at the end of a failover names */
 #define LIMIT_VERSIONS_PER_GROUP_MAX 20u
 #define LIMIT_MIGRATIONS_MAX 10000u                      /* finished ones kept at most, however young */
 #define LIMIT_REMOVED_WORKERS_MAX 1000u                  /* deleted incarnations remembered */

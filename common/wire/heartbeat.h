@@ -17,11 +17,12 @@ struct wire_pipeline_metrics {
     const char *group;                   /* optional */
     uint64_t events_in;
     uint64_t events_out;
-    uint64_t events_filtered;            /* this and the next five: 0 is not written */
+    uint64_t events_filtered;            /* this and the next seven: 0 is not written */
     uint64_t errors;
     uint64_t rejected;                   /* could not be decoded */
     uint64_t missing;                    /* numbers that sources with a `sequence` left out */
     uint64_t unaccounted;                /* inputs without a known fate; must be 0 */
+    uint64_t repeated;                   /* inputs that may have been there before */
     uint64_t lost;                       /* dropped inputs; outputs that no sink took and no dead letter has */
     uint64_t sessions_lost;              /* as in run_report */
     const struct wire_connector_health *health;
@@ -35,7 +36,7 @@ struct wire_heartbeat {
     uint32_t pipelines_count;
     bool has_desired_index;
     uint64_t desired_index;              /* last acted upon */
-    uint64_t memory_used_bytes;          /* against the limit that is nearest; both 0: no limit */
+    uint64_t memory_used_bytes;          /* against the limit that is nearest; without one, what is resident, and 0 */
     uint64_t memory_limit_bytes;
     /* REST only */
     uint64_t incarnation;                /* 0: not told */

@@ -191,6 +191,7 @@ static const struct wire_field pipeline_rows[] = {
     { .key = "rejected", WIRE_U64, AT(wire_pipeline_metrics, rejected) },
     { .key = "missing", WIRE_U64, AT(wire_pipeline_metrics, missing) },
     { .key = "unaccounted", WIRE_U64, AT(wire_pipeline_metrics, unaccounted) },
+    { .key = "repeated", WIRE_U64, AT(wire_pipeline_metrics, repeated) },
     { .key = "lost", WIRE_U64, AT(wire_pipeline_metrics, lost) },
     { .key = "sessions_lost", WIRE_U64, AT(wire_pipeline_metrics, sessions_lost) },
     { .key = "connector_health", WIRE_LIST, ENTRIES(wire_pipeline_metrics, health), WIRE_SHOWN, .max = LIMIT_CONNECTORS_MAX, .inner = &health_fields },

@@ -54,8 +54,10 @@ static void take_closed(struct request *req, uint32_t node)
     for (const struct json *item = json_first(list); item != NULL; item = json_next(item)) {
         int cause = WORKER_REASON_CLOSED;
         (void)names_find(&worker_reason_names, text_of(json_text_or(item, "cause", "closed")), &cause);
-        liveness_closed(backend->liveness(backend->self), json_text_or(item, "worker_id", ""), json_u64_or(item, "session", 0), node,
-                        (enum worker_reason)cause, clock_monotonic_ms());
+        struct liveness *seen = backend->liveness(backend->self);
+        uint64_t session = json_u64_or(item, "session", 0), silent_ms = json_u64_or(item, "silent_ms", UINT64_MAX), now = clock_monotonic_ms();
+        liveness_closed(seen, json_text_or(item, "worker_id", ""), session, node, (enum worker_reason)cause, now);
+        if (silent_ms <= now) liveness_heard(seen, session, now - silent_ms);
     }
     if (json_count(list) > 0) req->backend->wake(req->backend->self);
 }
@@ -116,6 +118,8 @@ static void take_claims(struct request *req, uint32_t node, uint64_t now)
             .events_processed = json_u64_or(item, "events_processed", 0),
             .pipelines_running = (uint32_t)json_u64_or(item, "pipelines_running", 0),
         };
+        telemetry_memory(backend->telemetry, claims[count - 1].worker_id, json_u64_or(item, "memory_used_bytes", 0),
+                         json_u64_or(item, "memory_limit_bytes", 0));
     }
     for (uint32_t i = 0; i < count; i++)
         telemetry_told(req->backend->telemetry, claims[i].worker_id, node, claims[i].events_processed, claims[i].pipelines_running, now);

@@ -24,6 +24,7 @@ void api_summary(struct request *req)
     json_field_u64(w, "active_pipeline_groups", counts.groups[GROUP_RUNNING] + counts.groups[GROUP_PARTIALLY_RUNNING]);
     json_field_u64(w, "total_events_processed", telemetry_total_events(req->backend->telemetry));
     json_field_f64(w, "events_per_second", req->backend->telemetry->events_per_second);
+    telemetry_put_sums(w, req->backend->telemetry, backend_control(req->backend));
     json_end_object(w);
     request_respond_json(req, 200);
 }

@@ -61,6 +61,7 @@ void view_worker(struct json_writer *w, const struct worker *worker, const struc
     LIST_EACH(node, &worker->assigned) json_put_cstr(w, container_of(node, struct instance, current.node)->name);
     json_end_array(w);
     json_field_u64(w, "events_processed", counts == NULL ? 0 : counts->events_processed);
+    telemetry_put_memory(w, telemetry, worker->id);
     field_or_null(w, "status_reason", worker_reason_name(worker->reason));
     json_field_time(w, "status_since", worker->status_since_ms);
     json_field_bool(w, "flapping", worker_is_flapping(worker));

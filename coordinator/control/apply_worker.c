@@ -36,6 +36,9 @@ static void tell(struct change *change, enum history_kind kind, const struct wor
     json_field_cstr(&w, "status", worker_status_name(worker->status));
     json_field_u64(&w, "incarnation", worker->incarnation);
     json_field_u64(&w, "coordinator", worker->coordinator);
+    bool has_figures = change->c->format >= CONTROL_FORMAT_LOSS;
+    if (has_figures && kind == HISTORY_WORKER_LOST) json_field_u64(&w, "silent_ms", change->cmd->worker_lost.silent_ms);
+    if (has_figures && kind == HISTORY_WORKER_UNHEALTHY) history_put_failover(&w, change->c, worker);
     json_end_object(&w);
     history_add(change, kind, SUBJECT_WORKER, worker->id, why, text_builder_cstr(&detail));
     text_builder_free(&detail);

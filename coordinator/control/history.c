@@ -1,4 +1,6 @@
 /* What happened, as a ring: every event comes from apply, so all coordinators tell the same story. */
+#include <stdlib.h>
+
 #include "common/base/mem.h"
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
@@ -73,4 +75,64 @@ void history_add_trouble(struct change *change, enum history_kind kind, struct i
     if (instance->told != NULL && strcmp(instance->told, why) == 0) return;
     history_add_instance(change, kind, instance, why);
     mem_replace(&instance->told, why);
+}
+
+/* ---- a failover in figures. Sorted: the order of maps is not the same on all coordinators ---- */
+static int compare_ms(const void *a, const void *b)
+{
+    uint64_t x = *(const uint64_t *)a, y = *(const uint64_t *)b;
+    return (x > y) - (x < y);
+}
+
+static int compare_instances(const void *a, const void *b)
+{
+    const struct instance *x = *(const struct instance *const *)a, *y = *(const struct instance *const *)b;
+    int order = strcmp(x->group->name, y->group->name);
+    return order != 0 ? order : strcmp(x->name, y->name);
+}
+
+static void put_waiting(struct json_writer *w, const struct instance **waiting, size_t count)
+{
+    OWNED(text_builder) path = { 0 };
+    qsort((void *)waiting, count, sizeof(struct instance *), compare_instances);
+    json_field_u64(w, "waiting_count", count);
+    json_field_array(w, "waiting");
+    for (size_t i = 0; i < count && i < LIMIT_WAITING_NAMED_MAX; i++) {
+        text_builder_clear(&path);
+        text_append_format(&path, "%s/%s", waiting[i]->group->name, waiting[i]->name);
+        json_put_cstr(w, text_builder_cstr(&path));
+    }
+    json_end_array(w);
+}
+
+void history_put_failover(struct json_writer *w, const struct control *c, const struct worker *lost)
+{
+    struct map moves = { 0 };            /* pipeline id -> a move away from it that has ended since; one that succeeded, if there is one */
+    MAP_EACH(entry, &c->migrations) {
+        struct migration *move = entry->value;
+        if (move->finished_at_ms < lost->lost_at_ms || !text_is(text_of(move->source_worker), lost->id)) continue;
+        const struct migration *other = map_get_cstr(&moves, move->pipeline_id);
+        bool is_better = other == NULL || (move->error == NULL && (other->error != NULL || move->finished_at_ms > other->finished_at_ms));
+        if (is_better) (void)map_put_cstr(&moves, move->pipeline_id, move);
+    }
+    uint64_t *after_ms = mem_zalloc_array(moves.count + 1, sizeof *after_ms);
+    const struct instance **waiting = mem_zalloc_array(c->instances.count + 1, sizeof(struct instance *));
+    size_t moved = 0, waiting_count = 0;
+    MAP_EACH(entry, &c->instances) {
+        const struct instance *instance = entry->value;
+        const struct migration *move = map_get_cstr(&moves, instance->pipeline_id);
+        if (move != NULL && move->error == NULL && instance->current.waiting.error == NULL) after_ms[moved++] = move->finished_at_ms - lost->lost_at_ms;
+        else if (move != NULL || (instance->current.worker == NULL && text_is(text_of(instance->ran_on), lost->id))) waiting[waiting_count++] = instance;
+    }
+    qsort(after_ms, moved, sizeof *after_ms, compare_ms);
+    json_field_u64(w, "moved", moved);
+    if (moved > 0) {
+        json_field_u64(w, "first_ms", after_ms[0]);
+        json_field_u64(w, "half_ms", after_ms[(moved - 1) / 2]);
+        json_field_u64(w, "last_ms", after_ms[moved - 1]);
+    }
+    put_waiting(w, waiting, waiting_count);
+    free((void *)waiting);
+    free(after_ms);
+    map_free(&moves);
 }

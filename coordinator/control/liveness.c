@@ -23,6 +23,12 @@ const struct liveness_session *liveness_session(const struct liveness *l, uint64
     return find(l, session);
 }
 
+uint64_t liveness_silent_ms(const struct liveness *l, uint64_t session, uint64_t now_ms)
+{
+    const struct liveness_session *s = find(l, session);
+    return s == NULL || now_ms < s->heard_ms ? 0 : now_ms - s->heard_ms;
+}
+
 void liveness_init(struct liveness *l, const struct liveness_options *options)
 {
     *l = (struct liveness){ .options = *options };

@@ -101,4 +101,6 @@ void liveness_reset(struct liveness *l, uint64_t now_ms);
 void liveness_sync(struct liveness *l, const struct control *c, uint64_t now_ms);
 /* Is the worker's newest session lost? The cause, or WORKER_REASON_NONE. */
 enum worker_reason liveness_verdict(const struct liveness *l, const struct worker *worker, uint64_t now_ms);
+/* Since its last sign of life; for a session held elsewhere that is still open, since its holder last named it. 0 if unknown. */
+uint64_t liveness_silent_ms(const struct liveness *l, uint64_t session, uint64_t now_ms);
 const struct liveness_session *liveness_session(const struct liveness *l, uint64_t session);   /* NULL if unknown */

@@ -16,6 +16,8 @@ void history_add(struct change *change, enum history_kind kind, enum subject_typ
 void history_add_instance(struct change *change, enum history_kind kind, const struct instance *instance, const char *why);
 /* It does not run: told once, until it runs or has another trouble. What is tried again meanwhile (instance.failures) is not told either. */
 void history_add_trouble(struct change *change, enum history_kind kind, struct instance *instance, const char *why);
+/* What became of the pipelines of a lost worker, into the object that is open. */
+void history_put_failover(struct json_writer *w, const struct control *c, const struct worker *lost);
 
 /* ---- migration.c ---- */
 void migration_open(struct change *change, struct instance *instance, const char *id, enum move_reason reason);

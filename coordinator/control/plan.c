@@ -82,6 +82,7 @@ static void add_loss(struct planner *p, const struct worker *worker, enum worker
     cmd->worker_lost.incarnation = worker->incarnation;
     cmd->worker_lost.session = worker->session;
     cmd->worker_lost.cause = cause;
+    cmd->worker_lost.silent_ms = liveness_silent_ms(p->in->seen, worker->session, p->in->now_ms);
     p->deaths = cause == WORKER_REASON_OUT_OF_MEMORY;          /* apply will count it: the suspects part in the same entry */
     add_failover_moves(p, cmd, worker);
     placement_find(&p->placement, worker)->is_told_lost = true;

@@ -274,6 +274,7 @@ struct history_event {
 #define CONTROL_FORMAT_STANDBY 5u      /* a second worker follows what remembers something */
 #define CONTROL_FORMAT_GUARD 6u        /* and goes on with that while the pipeline moves to a third one */
 #define CONTROL_FORMAT_AFFINITY 7u     /* an update takes a pipeline to the worker that it newly names */
+#define CONTROL_FORMAT_LOSS 7u         /* the events of a loss say how long it took */
 
 struct member {
     uint32_t node_id;

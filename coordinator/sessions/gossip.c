@@ -5,6 +5,7 @@
 #include "common/base/version.h"
 #include "coordinator/control/liveness.h"
 #include "coordinator/sessions/peer_http.h"
+#include "coordinator/sessions/telemetry.h"
 #include "coordinator/sessions/telemetry_share.h"
 
 #define GOSSIP_TIMEOUT_MS 2000u
@@ -26,7 +27,7 @@ struct gossip {
     bool is_stopped;
 };
 
-static void put_session(struct json_writer *w, const struct liveness_session *session, uint64_t now)
+static void put_session(struct json_writer *w, const struct telemetry *telemetry, const struct liveness_session *session, uint64_t now)
 {
     json_begin_object(w);
     json_field_cstr(w, "worker_id", session->worker_id);
@@ -35,6 +36,7 @@ static void put_session(struct json_writer *w, const struct liveness_session *se
     json_field_u64(w, "heartbeat_age_ms", now > session->heartbeat_ms ? now - session->heartbeat_ms : 0);
     json_field_u64(w, "events_processed", session->events_processed);
     json_field_u64(w, "pipelines_running", session->pipelines_running);
+    telemetry_put_memory(w, telemetry, session->worker_id);
     json_end_object(w);
 }
 
@@ -44,7 +46,7 @@ static void put_sessions(struct json_writer *w, const struct backend *backend, u
     json_field_array(w, "sessions");
     MAP_EACH(entry, &seen->sessions) {
         const struct liveness_session *session = entry->value;
-        if (session->node == backend->node_id && session->holding == LIVENESS_HELD) put_session(w, session, now);
+        if (session->node == backend->node_id && session->holding == LIVENESS_HELD) put_session(w, backend->telemetry, session, now);
     }
     json_end_array(w);
 }

@@ -2,6 +2,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "coordinator/control/liveness.h"
 #include "coordinator/sessions/peer_http.h"
 
 #define POST_TIMEOUT_MS 3000u
@@ -129,6 +130,7 @@ static void put_closures(struct leader_rpc *leader_rpc, struct json_writer *w, u
         json_field_cstr(w, "worker_id", closure->worker_id);
         json_field_u64(w, "session", closure->session);
         json_field_cstr(w, "cause", worker_reason_name(closure->cause));
+        json_field_u64(w, "silent_ms", liveness_silent_ms(leader_rpc->backend->liveness(leader_rpc->backend->self), closure->session, now));
         json_end_object(w);
     }
     json_end_array(w);

@@ -91,6 +91,7 @@ static void row_write(struct text_builder *out, const char *worker_id, const str
     json_field_u64(&w, "rejected", pipeline->rejected);
     json_field_u64(&w, "missing", pipeline->missing);
     json_field_u64(&w, "unaccounted", pipeline->unaccounted);
+    json_field_u64(&w, "repeated", pipeline->repeated);
     json_field_u64(&w, "lost", pipeline->lost);
     json_field_u64(&w, "sessions_lost", pipeline->sessions_lost);
     json_field_array(&w, "connector_health");
@@ -103,6 +104,7 @@ void telemetry_heartbeat(struct telemetry *telemetry, const char *worker_id, uin
 {
     OWNED(text_builder) row = { 0 };
     telemetry_told(telemetry, worker_id, node, heartbeat->events_processed, heartbeat->pipelines_running, now_ms);
+    telemetry_memory(telemetry, worker_id, heartbeat->memory_used_bytes, heartbeat->memory_limit_bytes);
     for (uint32_t i = 0; i < heartbeat->pipelines_count; i++) {
         const struct wire_pipeline_metrics *pipeline = &heartbeat->pipelines[i];
         text_builder_clear(&row);
@@ -119,6 +121,20 @@ void telemetry_told(struct telemetry *telemetry, const char *worker_id, uint32_t
     worker->at_ms = now_ms;
     worker->events_processed = events_processed;
     worker->pipelines_running = pipelines_running;
+}
+
+void telemetry_memory(struct telemetry *telemetry, const char *worker_id, uint64_t used_bytes, uint64_t limit_bytes)
+{
+    struct telemetry_worker *worker = worker_of(telemetry, worker_id);
+    worker->memory_used_bytes = used_bytes;
+    worker->memory_limit_bytes = limit_bytes;
+}
+
+void telemetry_put_memory(struct json_writer *w, const struct telemetry *telemetry, const char *worker_id)
+{
+    const struct telemetry_worker *worker = telemetry_worker(telemetry, worker_id);
+    json_field_u64(w, "memory_used_bytes", worker == NULL ? 0 : worker->memory_used_bytes);
+    json_field_u64(w, "memory_limit_bytes", worker == NULL ? 0 : worker->memory_limit_bytes);
 }
 
 /* ---- between coordinators: {"rows":[row, ...]} ---- */
@@ -201,6 +217,20 @@ uint64_t telemetry_total_events(const struct telemetry *telemetry)
     uint64_t total = 0;
     MAP_EACH(entry, &telemetry->workers) total += ((const struct telemetry_worker *)entry->value)->events_processed;
     return total;
+}
+
+void telemetry_put_sums(struct json_writer *w, const struct telemetry *telemetry, const struct control *control)
+{
+    static const char *const keys[] = { "events_in", "events_out", "events_filtered", "errors", "rejected", "missing", "unaccounted", "repeated", "lost" };
+    uint64_t sums[ARRAY_COUNT(keys)] = { 0 };
+    MAP_EACH(entry, &control->instances) {
+        const struct telemetry_row *row = row_of(telemetry, entry->value);
+        struct json *counts;
+        if (row == NULL || json_parse_written(&counts, text_of(row->json)) != 0) continue;
+        for (size_t i = 0; i < ARRAY_COUNT(keys); i++) sums[i] += json_u64_or(counts, keys[i], 0);
+        json_free(counts);
+    }
+    for (size_t i = 0; i < ARRAY_COUNT(keys); i++) json_field_u64(w, keys[i], sums[i]);
 }
 
 void telemetry_sample(struct telemetry *telemetry, uint64_t now_ms)

@@ -18,6 +18,7 @@ struct telemetry_worker {
     uint64_t at_ms;                    /* monotonic, when it was heard or told */
     uint64_t events_processed;
     uint32_t pipelines_running;
+    uint64_t memory_used_bytes, memory_limit_bytes;      /* as in its heartbeat */
     struct map rows;                   /* "group/pipeline" -> struct telemetry_row */
 };
 
@@ -33,6 +34,10 @@ void telemetry_heartbeat(struct telemetry *telemetry, const char *worker_id, uin
 /* The sums, from another coordinator. */
 void telemetry_told(struct telemetry *telemetry, const char *worker_id, uint32_t node, uint64_t events_processed, uint32_t pipelines_running,
                     uint64_t now_ms);
+void telemetry_memory(struct telemetry *telemetry, const char *worker_id, uint64_t used_bytes, uint64_t limit_bytes);
+/* Into the object that is open: the memory of a worker; the counters of all placements, added up. */
+void telemetry_put_memory(struct json_writer *w, const struct telemetry *telemetry, const char *worker_id);
+void telemetry_put_sums(struct json_writer *w, const struct telemetry *telemetry, const struct control *control);
 /* What the workers of `node` count, pipeline by pipeline, in messages of about LIMIT_TELEMETRY_BYTES for telemetry_take. `send` borrows. */
 void telemetry_tell(const struct telemetry *telemetry, uint32_t node, void (*send)(void *arg, struct text message), void *arg);
 void telemetry_take(struct telemetry *telemetry, const struct json *message);

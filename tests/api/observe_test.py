@@ -134,7 +134,8 @@ def test_summary(fresh, joined):
     coordinator.api.post("pipeline-groups", spec("grp"))
     assert coordinator.api.get("summary").json == {
         "total_workers": 1, "healthy_workers": 1, "unhealthy_workers": 0, "draining_workers": 0, "total_pipeline_groups": 1,
-        "active_pipeline_groups": 1, "total_events_processed": 0, "events_per_second": 0}
+        "active_pipeline_groups": 1, "total_events_processed": 0, "events_per_second": 0, "events_in": 0, "events_out": 0, "events_filtered": 0,
+        "errors": 0, "rejected": 0, "missing": 0, "unaccounted": 0, "repeated": 0, "lost": 0}
 
 
 def test_the_history_is_told_in_pages_that_never_split_an_index(fresh, joined):

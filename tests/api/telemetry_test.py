@@ -50,3 +50,14 @@ def test_a_pipeline_counts_once_after_its_worker_was_lost(trio, joined):
     told(second, 3)
     for coordinator in trio.coordinators:
         wait_until(lambda c=coordinator: rows(c) == [("px", "w-2", 3)], 10, "the second worker's count alone")
+
+
+def test_every_coordinator_knows_the_memory_of_a_worker_and_the_sums_of_all_counters(trio, joined):
+    worker = joined(trio.coordinators[0], "w-1")
+    assert trio.api().post("pipeline-groups", spec("grp", ["a", "b"])).json["status"] == "running"
+    counts = {"events_in": 9, "events_out": 8, "events_filtered": 7, "errors": 6, "rejected": 5, "missing": 4, "unaccounted": 3, "repeated": 2, "lost": 1}
+    worker.send({"type": "Heartbeat", "events_processed": 18, "pipelines_running": 2, "memory_used_bytes": 30, "memory_limit_bytes": 100,
+                 "pipeline_metrics": [{"pipeline_name": name, "group": "grp", **counts} for name in "ab"]})
+    for api in (coordinator.api for coordinator in trio.coordinators):
+        wait_until(lambda a=api: a.get("summary").json.items() >= {(key, 2 * n) for key, n in counts.items()}, 30, "the sums")
+        wait_until(lambda a=api: a.get("workers/w-1").json.items() >= {("memory_used_bytes", 30), ("memory_limit_bytes", 100)}, 30, "the memory")

@@ -66,7 +66,7 @@ def test_heartbeats_are_acknowledged_and_counted(fresh, joined):
     assert coordinator.api.get("/health").json["total_events_processed"] == 42
     row = coordinator.api.get("metrics").json["pipelines"][0]
     assert row == {"pipeline_name": "px", "group": "grp", "worker_id": "w-1", "events_in": 42, "events_out": 7,
-                   "events_filtered": 34, "errors": 0, "rejected": 1, "missing": 0, "unaccounted": 0, "lost": 0, "sessions_lost": 0,
+                   "events_filtered": 34, "errors": 0, "rejected": 1, "missing": 0, "unaccounted": 0, "repeated": 0, "lost": 0, "sessions_lost": 0,
                    "connector_health": [dict(health, last_error=None)]}
     worker.send({"type": "Heartbeat", "events_processed": "many"})
     assert worker.wait("Error")["message"].startswith("Invalid message: ")
@@ -149,6 +149,7 @@ def test_a_silent_socket_is_given_up(joined):
         worker.is_silent = True
         wait_status(coordinator.api, "w-1", "unhealthy", 12)       # before the heartbeat timeout
         assert coordinator.api.get("workers/w-1").json["status_reason"] == "pong_timeout"
+        assert cluster.events_of("worker_lost")[0]["detail"]["silent_ms"] >= 20 * 100
         assert coordinator.api.get("/health").json["ws_connections"] == 0
 
 

@@ -45,6 +45,7 @@ struct memory_use memory_use_of(const struct memory_limits *limits, const char *
     uint64_t size, resident, shared, text, library, data;
     if (sscanf(statm, "%" SCNu64 " %" SCNu64 " %" SCNu64 " %" SCNu64 " %" SCNu64 " %" SCNu64, &size, &resident, &shared, &text, &library, &data) != 6)
         return nearest;
+    nearest.used_bytes = resident * page_bytes;
     take_nearest(&nearest, resident * page_bytes, limits->resident);
     take_nearest(&nearest, size * page_bytes, limits->size);
     take_nearest(&nearest, data * page_bytes, limits->data);

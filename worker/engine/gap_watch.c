@@ -13,6 +13,7 @@ struct gap_stream {
 static uint64_t stream_rise(struct gap_watch *watch, struct gap_stream *stream, uint64_t number)
 {
     uint64_t missing = number - stream->highest - 1;
+    watch->counts.repeated += stream->is_beginning;
     stream->highest = number;
     stream->is_beginning = false;
     if (missing > GAP_MAX) {
@@ -31,7 +32,9 @@ static void stream_repeat(struct gap_watch *watch, struct gap_stream *stream, ui
         stream->is_beginning = false;
         return;
     }
+    watch->counts.repeated += stream->is_beginning;      /* the one before: it was none after all */
     stream->is_beginning = !is_again && number <= 1 && stream->highest > number;
+    watch->counts.repeated += !is_again && !stream->is_beginning;
     stream->begun = number;
 }
 uint64_t gap_watch_take(struct gap_watch *watch, struct text topic, uint64_t number, bool is_again)

@@ -14,6 +14,7 @@
 
 struct gap_counts {
     uint64_t missing;                    /* numbers */
+    uint64_t repeated;                   /* inputs whose number was not higher, but for those that the broker says it sends again */
     uint64_t restarts;
     uint64_t unnumbered;                 /* inputs without a readable number, or of streams beyond LIMIT_SEQUENCE_TOPICS_MAX */
 };

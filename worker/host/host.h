@@ -132,6 +132,7 @@ struct host_counts {
     uint64_t events_late;                /* of those filtered: the program's clock was past their time */
     uint64_t events_of_others;           /* of those filtered: another replica takes them */
     uint64_t input_gaps;                 /* numbers missing in streams with a `sequence` (worker/engine/gap_watch.h) */
+    uint64_t input_repeats;              /* sent again by the broker, or with a number that was there before */
     uint64_t input_restarts;
     uint64_t input_unnumbered;
     uint64_t last_event_wall_ms;         /* 0: none yet */

@@ -86,6 +86,7 @@ struct lane {                            /* one connection of an instance; sever
     /* data thread */
     struct connection *connection;       /* NULL: not open, or closed */
     enum lane_phase phase;
+    uint64_t sent_again;                 /* inputs that the program took though the broker said so */
     struct connect_turn turn;
     struct gate_turn gate;
     uint64_t former_until_ms;            /* is_former: loop time when the broker will have ended the session by itself */

@@ -41,6 +41,7 @@ static void counts_collect(const struct instance *instance, struct host_counts *
     for (uint32_t i = 0; i < instance->lanes_count; i++) {
         const struct gap_counts *numbers = &instance->lanes[i].sequence.counts;
         out->input_gaps += numbers->missing;
+        out->input_repeats += numbers->repeated + instance->lanes[i].sent_again;
         out->input_restarts += numbers->restarts;
         out->input_unnumbered += numbers->unnumbered;
     }
@@ -206,6 +207,7 @@ static void lane_watch_numbers(struct lane *lane, const struct connection_messag
 }
 static void lane_take_result(struct lane *lane, const struct connection_message *message, const struct pipeline_result *result, uint64_t now_ms)
 {
+    lane->sent_again += message->is_duplicate;
     lane_watch_numbers(lane, message, result, now_ms);
     if (result->fate == PIPELINE_REJECTED) instance_dead_letter(lane->instance, lane_connector(lane, message->topic), message->topic, result, now_ms);
 }

@@ -23,10 +23,12 @@ TEST(a_worker_as_the_api_shows_it_has_no_key)
     struct json_writer w = json_writer_of(&out);
     fill(&f);
     telemetry_told(&telemetry, "w-7", 1, 1200, 2, 5);
+    telemetry_memory(&telemetry, "w-7", 81, 100);
     view_worker(&w, control_worker(f.control, "w-7"), &telemetry);
     CHECK_STR(text_builder_cstr(&out),
               "{\"id\":\"w-7\",\"address\":\"http://10.0.0.7:9000\",\"status\":\"ready\",\"pipelines_running\":1,\"max_pipelines\":100,\"cpu_cores\":8,"
-              "\"assigned_pipelines\":[\"px\",\"py#0\",\"py#1\"],\"events_processed\":1200,\"status_reason\":null,"
+              "\"assigned_pipelines\":[\"px\",\"py#0\",\"py#1\"],\"events_processed\":1200,\"memory_used_bytes\":81,\"memory_limit_bytes\":100,"
+              "\"status_reason\":null,"
               "\"status_since\":\"2026-03-01T10:00:01.000Z\",\"flapping\":false,\"incarnation\":1767225600123,\"coordinator\":1,\"transport\":\"ws\","
               "\"labels\":{},\"version\":\"1.0.0\",\"registered_at\":\"2026-03-01T10:00:01.000Z\"}");
     text_builder_free(&out);

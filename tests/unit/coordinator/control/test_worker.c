@@ -464,3 +464,35 @@ TEST(the_last_report_before_a_loss_counts_again_when_the_same_process_is_back)
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
     world_free(&w);
 }
+
+static const char *detail_of(const struct world *w, enum history_kind kind, const char *from)
+{
+    uint32_t at = w->control->history_count;
+    while (control_history(w->control, --at)->kind != kind) {}
+    const char *detail = control_history(w->control, at)->detail, *part = strstr(detail, from);
+    return part == NULL ? detail : part;
+}
+
+TEST(a_loss_is_told_in_figures_with_what_still_waits)
+{
+    struct world w;
+    world_init(&w);
+    CHECK(world_join(&w, "w1", 1) == 0 && world_deploy(&w, 5) == 0);
+    world_settle(&w);
+    CHECK_INT(world_join_with(&w, "w2", 1, 4, 4, NULL, NULL), 0);
+    w.now_ms += 40;
+    world_close(&w, "w1");
+    CHECK_INT(world_run(&w), 1);
+    CHECK_STR(detail_of(&w, HISTORY_WORKER_LOST, "\"silent_ms"), "\"silent_ms\":40}");
+    for (char name[] = "p0"; name[1] < '3'; name[1]++) {
+        world_pass(&w, 5);
+        CHECK_INT(world_report(&w, "w2", "g", name, 2, RUN_RUNNING), 0);
+    }
+    CHECK_INT(world_waits(&w, "w2", "g", "p3", 2, "refused", 0), 0);
+    struct command *settled = world_command(&w, COMMAND_WORKER_SETTLED);
+    settled->worker_settled = (struct command_worker_settled){ .id = command_text(settled, TEXT("w1")), .lost_at_ms = worker(&w, "w1")->lost_at_ms };
+    CHECK_INT(world_apply(&w, settled), 0);
+    CHECK_STR(detail_of(&w, HISTORY_WORKER_UNHEALTHY, "\"moved"),
+              "\"moved\":3,\"first_ms\":5,\"half_ms\":10,\"last_ms\":15,\"waiting_count\":2,\"waiting\":[\"g/p3\",\"g/p4\"]}");
+    world_free(&w);
+}

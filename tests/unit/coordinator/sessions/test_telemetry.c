@@ -7,7 +7,7 @@
 
 #define ROW_OF(worker) \
     "{\"pipeline_name\":\"p\",\"group\":\"grp\",\"worker_id\":\"" worker "\",\"events_in\":9,\"events_out\":4," \
-    "\"events_filtered\":5,\"errors\":0,\"rejected\":0,\"missing\":2,\"unaccounted\":0,\"lost\":0,\"sessions_lost\":0,\"connector_health\":[" \
+    "\"events_filtered\":5,\"errors\":0,\"rejected\":0,\"missing\":2,\"unaccounted\":0,\"repeated\":0,\"lost\":0,\"sessions_lost\":0,\"connector_health\":[" \
     "{\"connector_name\":\"mq\",\"connector_type\":\"mqtt\",\"connected\":true,\"last_error\":null,\"messages_received\":3," \
     "\"seconds_since_last_message\":1}]}"
 

@@ -45,7 +45,7 @@ TEST(the_nearest_limit_counts)
     use = memory_use_of(&(struct memory_limits){ .size = 1000 * PAGE, .data = 600 * PAGE }, statm, PAGE);
     CHECK(use.used_bytes == 1000 * PAGE && use.limit_bytes == 1000 * PAGE);
     use = memory_use_of(&(struct memory_limits){ 0 }, statm, PAGE);
-    CHECK(use.used_bytes == 0 && use.limit_bytes == 0);
+    CHECK(use.used_bytes == 100 * PAGE && use.limit_bytes == 0);
     use = memory_use_of(&(struct memory_limits){ .resident = PAGE }, "1 2", PAGE);
     CHECK_INT(use.limit_bytes, 0);
 }

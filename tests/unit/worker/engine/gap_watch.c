@@ -34,6 +34,18 @@ TEST(each_missing_number_counts_once_and_repetitions_do_not)
     check_counts(&watch, 6, 0);
     gap_watch_free(&watch);
 }
+TEST(a_number_that_is_not_higher_is_repeated_unless_it_is_a_beginning)
+{
+    static const uint64_t numbers[] = { 5, 6, 6, 4, 7, 1, 8, 0, 1, 2 }, repeated[] = { 0, 0, 1, 2, 2, 2, 3, 3, 3, 3 };
+    struct gap_watch watch = { 0 };
+    for (size_t i = 0; i < ARRAY_COUNT(numbers); i++) {
+        (void)take(&watch, numbers[i]);
+        CHECK_INT(watch.counts.repeated, repeated[i]);
+    }
+    (void)take_again(&watch, 2);                         /* who hears the broker counts that */
+    CHECK_INT(watch.counts.repeated, 3);
+    gap_watch_free(&watch);
+}
 TEST(topics_count_on_their_own)
 {
     struct gap_watch watch = { 0 };
