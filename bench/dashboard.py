@@ -13,8 +13,6 @@ from tests.process.conftest import filter_program
 QUICK = 1000, 3, 1                           # pipelines, loads of the page, workers killed
 SCREENS = ["pipelines", "events", "connectors", "cluster", "g/g", "p/g/p0", "deploy", ""]
 PAINTED = "performance.getEntriesByName('painted')[0]?.startTime"
-FILES = ("[...performance.getEntriesByType('navigation'), ...performance.getEntriesByType('resource')]"
-         ".filter(e => e.name.includes('/ui/')).reduce((sum, e) => sum + e.decodedBodySize, 0)")
 SEEN = """new Promise(done => new MutationObserver(() => document.querySelector('.verdict').textContent.includes('%s was lost')
   && requestAnimationFrame(() => done(Date.now()))).observe(document.body, { subtree: true, childList: true, characterData: true }))"""
 
@@ -87,7 +85,7 @@ def run(quick):
         steady = page.longest_task_ms(lambda: stay(page, 8))
         losses = [page.longest_task_ms(lambda worker=worker: lose(page, cluster, worker, shown_ms)) for worker in cluster.workers[:kills]]
         screens = page.longest_task_ms(lambda: visit(page))
-        size = page.run(FILES)
+        size = page.file_bytes()
         source.close()
     return [row("first_paint_ms.p50", statistics.median(painted), "ms", loads, 1000), row("all_screens_unpacked_kib", size / 1024, "KiB", 1, 300),
             row("loss_shown_ms.max", max(shown_ms), "ms", kills, 1000), row("longest_task_ms.steady", steady, "ms", pipelines, 50),

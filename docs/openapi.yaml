@@ -29,6 +29,7 @@ parameters:
   after: {schema: Count, description: "`count` of the last answer"}
   consistency: {schema: {const: strong}, description: "the leader answers, after it has confirmed that it leads"}
   counters: {schema: boolean, description: also what pipelines have counted, each second}
+  members: {schema: boolean, description: also the coordinators, each second}
   ended: {schema: boolean, description: "the rest of `epoch`, which has ended here"}
   ended_on: {schema: string, description: "`worker_id` of the last answer: the rest of `epoch`, which has ended there"}
   epoch: {schema: Count, description: "`epoch` of the last answer"}

@@ -38,33 +38,52 @@ export async function send(method, path, body, headers) {
   return answer;
 }
 
-// Server-sent events by fetch: EventSource cannot send the x-api-key header. `take` gets the facts of the history, `count` the counters of each second.
-// An id stands with the last of the facts that one change brought: after a break the others come again, and are left out.
-export async function follow(path, since, take, count, signal) {
-  let taken = 0;
-  while (!signal.aborted) {
-    let again = taken;
-    taken = 0;
-    try {
-      const response = await open(`${PREFIX}${path}?counters=1&since=${since}`, { signal });
-      if (!response.ok) elsewhere();                        // one of an older version has no counters
-      const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-      for (let rest = ''; ;) {
-        const { done, value } = await reader.read();
-        if (done) break;
-        const parts = (rest + value).split('\n\n');
-        rest = parts.pop();
-        for (const part of parts) {
-          const data = part.split('\n').find(line => line.startsWith('data: '));
-          if (!data) continue;
-          const event = JSON.parse(data.slice(6));
-          if (!event.index) { count(event); continue; }
-          if (again > 0) again--; else take(event);
-          taken++;
-          if (part.startsWith('id: ')) { since = event.index; taken = 0; }
-        }
+// Server-sent events by fetch: EventSource cannot send the x-api-key header. Yields [name, data, whether it has an id].
+// What says nothing for `silenceMs` is given up, and the next coordinator is asked from then on.
+export async function* stream(path, signal, silenceMs) {
+  const own = new AbortController(), end = () => own.abort();
+  let timer = 0;
+  const heard = () => { clearTimeout(timer); if (silenceMs) timer = setTimeout(() => { elsewhere(); end(); }, silenceMs); };
+  signal.addEventListener('abort', end);
+  try {
+    heard();
+    const response = await open(PREFIX + path, { signal: own.signal });
+    if (!response.ok) throw new Refused(response.status, await response.json());
+    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+    for (let rest = ''; ;) {
+      const { done, value } = await reader.read();
+      if (done) return;
+      heard();
+      const parts = (rest + value).split('\n\n');
+      rest = parts.pop();
+      for (const part of parts) {
+        const lines = part.split('\n'), field = name => lines.find(line => line.startsWith(`${name}: `))?.slice(name.length + 2);
+        if (field('data')) yield [field('event'), JSON.parse(field('data')), Boolean(field('id'))];
       }
-    } catch { /* the next coordinator goes on where this one stopped */ }
-    if (!signal.aborted) await new Promise(r => setTimeout(r, 250));
+    }
+  } finally { clearTimeout(timer); signal.removeEventListener('abort', end); end(); }
+}
+
+const SILENCE_MS = 4000;                                    // counters come each second
+
+// `on.fact` gets the facts of the history, `on.counters` and `on.members` those of each second; `on.broken` is awaited between two streams.
+// An id stands with the last of the facts that one change brought: after a break the others come again, and are left out.
+export async function follow(since, on, signal) {
+  for (let taken = 0; !signal.aborted;) {
+    let again = taken;
+    try {
+      for await (const [name, data, hasId] of stream(`/events/stream?counters=1&members=1&since=${since}`, signal, SILENCE_MS)) {
+        if (!data.index) {
+          on[name]?.(data);
+          if (data.stale_since && bases.length > 1) { elsewhere(); break; }       // another coordinator may know a leader
+          continue;
+        }
+        if (again > 0) again--; else { on.fact(data); taken++; }
+        if (hasId) { since = data.index; taken = 0; }
+      }
+    } catch (e) { if (e instanceof Refused) elsewhere(); }  // one of an older version has no counters
+    if (signal.aborted) return;
+    await on.broken();
+    await new Promise(r => setTimeout(r, 500));
   }
 }

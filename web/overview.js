@@ -87,6 +87,7 @@ const figures = s => html`<dl class="figures">
   <div><dt>Out</dt><dd>${rate(s.out)}<small>/s</small></dd>${spark(s.history, 1)}</div>
   <div class="${lost(s).length ? 'bad' : ''}"><dt>Lost</dt><dd>${count(s.lost + s.given)}${s.losses.length ? '+' : ''}</dd>
     <p>${s.losses.length ? 'and what nobody can count' : 'gaps, refused, no known fate'}</p></div>
+  <div><dt>Doubled</dt><dd>${count(s.doubled)}</dd><p>at most: inputs that came again</p></div>
   <div><dt>Rejected</dt><dd>${count(s.rejected)}</dd><p>unreadable, dead letters</p></div></dl>`;
 
 // ---- a loss: the same few phases for 2 pipelines and for 1,000 ----
@@ -105,7 +106,7 @@ function failover(story) {
     <i css="--a:${Math.min(98, 100 * from / span)}%;--b:${Math.max(1.5, 100 * (to - from) / span)}%"></i><b>${to}<small> ms</small></b></li>`;
   return html`<div class="loss" data-key="${story.key}">
     <div class="big">${done.length ? html`<b>${done.at(-1)}</b> ms <span>until ${who} ran again</span>` : html`<b>${count(n)}</b> <span>${n === 1 ? 'pipeline is' : 'pipelines are'} moving</span>`}</div>
-    <p><b>${story.worker}</b> was lost at ${clock(story.at, true)}: ${story.why}</p>
+    <p><b>${story.worker}</b> was lost at ${clock(story.at, true)}: ${story.why}${story.silent === undefined ? '' : `, ${count(story.silent)} ms after its last sign of life`}</p>
     <ol class="phases">${phases(n, chosen, done).map(bar)}</ol>
     ${late.length && done.length ? html`<p>${icon('wait')} ${late.slice(0, 2).map(m => m.path).join(', ')}${late.length > 2 ? ` and ${late.length - 2} more` : ''} still ${late.length === 1 ? 'waits' : 'wait'}</p>` : ''}</div>`;
 }

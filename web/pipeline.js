@@ -38,7 +38,7 @@ function head(p, { base, version, refused }) {
     <p class="facts"><span><b>${rate(p.inRate)}</b>/s in</span><span><b>${rate(p.outRate)}</b>/s out</span>
       <span><b>${count(p.in || 0)}</b> in, <b>${count(p.out || 0)}</b> out since it began here</span>
       ${p.filtered >= 0 ? html`<span><b>${count(p.filtered)}</b> without output</span><span class="${p.errors ? 'bad' : ''}"><b>${count(p.errors)}</b> errors</span>
-        <span><b>${count(p.rejected)}</b> rejected</span>` : ''}<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>, epoch ${p.epoch}</span></p>
+        <span><b>${count(p.rejected)}</b> rejected</span><span><b>${count(p.doubled)}</b> came again</span>` : ''}<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>, epoch ${p.epoch}</span></p>
     ${refused ? html`<p class="reason" role="alert">${icon('fail')} Not moved: ${refused}</p>` : ''}
     ${p.state === 'run' || p.state === 'move' ? '' : cause(p)}`;
 }

@@ -1,9 +1,9 @@
 // What the page knows, kept fresh: the event stream says that something changed, the lists say what.
-import { elsewhere, get, follow, known } from './api.js';
+import { get, follow, known } from './api.js';
 
 export const state = {
   ready: false, downSince: 0, staleSince: '', workers: [], members: [], term: 0, quorum: 0, tolerated: 0,
-  pipelines: [], byId: new Map(), connectors: [], events: [], losses: [], lost: null, given: 0, rejected: 0,
+  pipelines: [], byId: new Map(), connectors: [], events: [], losses: [], lost: null, given: 0, rejected: 0, doubled: 0,
   in: null, out: null, history: [],
 };
 const order = new Intl.Collator('en', { numeric: true });
@@ -26,12 +26,11 @@ async function guarded(work) {
 }
 
 // Small, and not in the log: who answers, and how far the others are.
-async function look() {
-  const members = await get('/members');
+function meet(members) {
   known(members.members.map(m => m.address));
   Object.assign(state, { members: members.members, term: members.term, quorum: members.quorum, tolerated: members.failures_tolerated, staleSince: members.stale_since || '' });
-  if (state.staleSince) elsewhere();                        // another coordinator may know a leader
 }
+const look = async () => meet(await get('/members'));
 
 export const refresh = () => guarded(async () => {
   const [topology, workers] = await Promise.all([get('/topology'), get('/workers?limit=1000'), look()]);
@@ -58,7 +57,7 @@ const rows = new Map();                     // "group/pipeline" -> what its work
 
 // Each second come the counters that have changed.
 function measure({ pipelines }) {
-  const now = performance.now(), sum = { in: 0, out: 0, lost: 0, given: 0, rejected: 0 }, health = new Map();
+  const now = performance.now(), sum = { in: 0, out: 0, lost: 0, given: 0, rejected: 0, doubled: 0 }, health = new Map();
   for (const m of pipelines) rows.set(`${m.group}/${m.pipeline_name}`, { ...m, at: now });
   for (const p of state.pipelines) {
     const m = rows.get(p.path), old = counters.get(p.path);
@@ -68,12 +67,13 @@ function measure({ pipelines }) {
     seen.push([now, m.events_in, m.events_out]);
     if (seen.length > 6) seen.shift();
     const span = (now - seen[0][0]) / 1000, per = (i, before) => (span ? Math.max(0, seen.at(-1)[i] - seen[0][i]) / span : before);
-    const past = isSame ? old.past : old ? [old.past[0] + old.lost, old.past[1] + old.given] : [0, 0];        // lost by those before it
+    const past = isSame ? old.past : old ? [old.past[0] + old.lost, old.past[1] + old.given, old.past[2] + old.doubled] : [0, 0, 0];        // by those before it
     const c = { in: m.events_in, out: m.events_out, inRate: per(1, old?.inRate), outRate: per(2, old?.outRate), worker: m.worker_id, seen,
-      filtered: m.events_filtered, errors: m.errors, rejected: m.rejected, past, lost: m.missing + m.unaccounted, given: m.lost };
+      filtered: m.events_filtered, errors: m.errors, rejected: m.rejected, past, lost: m.missing + m.unaccounted, given: m.lost, doubled: m.repeated || 0 };
     counters.set(p.path, c);
     Object.assign(p, c);
     sum.in += c.inRate || 0; sum.out += c.outRate || 0; sum.lost += past[0] + c.lost; sum.given += past[1] + c.given; sum.rejected += m.rejected;
+    sum.doubled += past[2] + c.doubled;
     for (const h of m.connector_health) {
       const all = health.get(h.connector_name) || { up: 0, of: 0, last: Infinity, waiting: [] };
       all.of++;
@@ -119,8 +119,6 @@ export async function start() {
     state.losses = (await Promise.all(LOSSES.map(kind => get(`/events?last=100&kind=${kind}`)))).flatMap(answer => answer.events);
     await connectors();
   });
-  const every = (ms, work) => { const turn = async () => { if (!document.hidden) await work(); setTimeout(turn, ms); }; turn(); };
-  every(1000, () => guarded(look));
   // A browser keeps six connections per host: a page that nobody sees must not hold one.
   let stream = null;
   const take = event => {
@@ -136,9 +134,10 @@ export async function start() {
     applied = news.applied_index;
     measure(news);
   };
+  const on = { fact: take, counters: count, members: news => guarded(() => meet(news)), broken: () => guarded(look) };        // the last one finds out why
   const listen = () => {
     if (document.hidden) { stream?.abort(); stream = null; }
-    else if (!stream) { stream = new AbortController(); follow('/events/stream', since, take, count, stream.signal); refresh(); }
+    else if (!stream) { stream = new AbortController(); follow(since, on, stream.signal); refresh(); }
   };
   document.addEventListener('visibilitychange', listen);
   addEventListener('pagehide', () => { stream?.abort(); stream = null; });

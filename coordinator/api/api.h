@@ -34,6 +34,7 @@ struct api {
     struct list waiting;
     struct list streams;               /* of /events/stream */
     uint32_t streams_count;
+    bool is_asking_for_members;        /* the leader, on behalf of streams */
     struct reconciliation reconciled;  /* the last one */
     bool has_reconciled;
     bool is_stranger_said;             /* a coordinator that this group does not know counts this one as a member */
@@ -68,6 +69,9 @@ bool api_is_idle(const struct api *api);
 /* Sends what is new to the readers of /events/stream. */
 void api_events_stream_wake(struct api *api);
 void api_events_stream_stop(struct api *api);
+/* The first finds out what GET /members would answer, and gives it to the second, at once or later. */
+void api_members_for_streams(const struct request *req);
+void api_events_stream_members(struct api *api, struct text members);
 
 #define X(method, pattern, role, flags, name, query) void api_##name(struct request *req);
 #include "coordinator/api/routes.def"

@@ -112,7 +112,8 @@ struct stream {
     struct request *req;
     uint64_t sent_index;
     uint64_t sent_revision;            /* of the telemetry */
-    struct net_timer *comment, *counters;
+    struct net_timer *comment, *counters, *members;
+    bool awaits_members;
 };
 
 static void stream_free(void *state)
@@ -121,6 +122,7 @@ static void stream_free(void *state)
     stream->req->api->streams_count--;
     net_timer_stop(&stream->comment);
     net_timer_stop(&stream->counters);
+    net_timer_stop(&stream->members);
     list_remove(&stream->node);
 }
 
@@ -195,12 +197,33 @@ static void on_counters(void *arg)
     if (http_stream_unsent_bytes(stream->req->http) > STREAM_UNSENT_BYTES_MAX) stream_end(stream);
 }
 
+static void on_members(void *arg)
+{
+    struct stream *stream = arg;
+    stream->awaits_members = true;
+    api_members_for_streams(stream->req);
+}
+
+void api_events_stream_members(struct api *api, struct text members)
+{
+    OWNED(text_builder) piece = { 0 };
+    text_append_format(&piece, "event: members\ndata: %.*s\n\n", (int)members.length, members.data);
+    LIST_EACH(node, &api->streams) {
+        struct stream *stream = container_of(node, struct stream, node);
+        if (!stream->awaits_members) continue;
+        stream->awaits_members = false;
+        http_stream_send(stream->req->http, text_builder_view(&piece));
+        if (http_stream_unsent_bytes(stream->req->http) > STREAM_UNSENT_BYTES_MAX) stream_end(stream);
+    }
+}
+
 void api_events_stream(struct request *req)
 {
     struct text resume;
-    bool has_counters;
+    bool has_counters, has_members;
     uint64_t since = last_index(backend_control(req->backend));
     if (!api_query_u64(req, "since", JSON_INTEGER_MAX, &since) || !api_query_bool(req, "counters", &has_counters)) return;
+    if (!api_query_bool(req, "members", &has_members)) return;
     if (http_request_header(req->received, "last-event-id", &resume) && text_parse_u64(resume, JSON_INTEGER_MAX, &since) != 0) {
         request_fail(req, 400, "invalid_parameter", "last-event-id must be an index");
         return;
@@ -225,5 +248,6 @@ void api_events_stream(struct request *req)
     http_stream_begin(req->http, req->headers.items, req->headers.count, "text/event-stream");
     stream->comment = net_timer_start(req->backend->loop, STREAM_COMMENT_MS, STREAM_COMMENT_MS, on_comment, stream);
     if (has_counters) stream->counters = net_timer_start(req->backend->loop, 1, STREAM_COUNTERS_MS, on_counters, stream);
+    if (has_members) stream->members = net_timer_start(req->backend->loop, 1, STREAM_COUNTERS_MS, on_members, stream);
     stream_send(stream, backend_control(req->backend));
 }

@@ -35,10 +35,9 @@ struct cluster_view {                    /* taken once for an answer */
     bool is_leader;
 };
 
-static void look(const struct request *req, struct cluster_view *out)
+static void look(const struct backend *backend, struct cluster_view *out)
 {
-    const struct backend *backend = req->backend;
-    out->status = backend_status(req->backend);
+    out->status = backend_status(backend);
     out->peers_count = backend->peers(backend->self, out->peers, ARRAY_COUNT(out->peers));
     out->is_leader = out->status.role == REPLOG_LEADER;
 }
@@ -48,21 +47,21 @@ static uint64_t lag_of(const struct cluster_view *view, const struct replog_peer
     return view->status.last_log_index > peer->match_index ? view->status.last_log_index - peer->match_index : 0;
 }
 
-static const char *member_word(const struct cluster_view *view, const struct request *req, uint32_t node_id)
+static const char *member_word(const struct cluster_view *view, const struct backend *backend, uint32_t node_id)
 {
     const struct replog_peer_status *peer = find_peer(view->peers, view->peers_count, node_id);
-    const struct member *member = control_member(backend_control(req->backend), node_id);
+    const struct member *member = control_member(backend_control(backend), node_id);
     bool is_spare = member != NULL && member->is_spare;          /* it has nothing to catch up for */
-    if (node_id == req->backend->node_id) return view->status.role == REPLOG_SPARE && !is_spare ? "CATCHING_UP" : "HEALTHY";
+    if (node_id == backend->node_id) return view->status.role == REPLOG_SPARE && !is_spare ? "CATCHING_UP" : "HEALTHY";
     if (peer == NULL || !peer->is_reachable) return "UNREACHABLE";
     if ((!peer->is_voter && !is_spare) || (view->is_leader && lag_of(view, peer) > CATCHING_UP_ENTRIES)) return "CATCHING_UP";
     return "HEALTHY";
 }
 
-static void put_positions(struct json_writer *w, const struct cluster_view *view, const struct request *req, uint32_t node_id)
+static void put_positions(struct json_writer *w, const struct cluster_view *view, const struct backend *backend, uint32_t node_id)
 {
     const struct replog_peer_status *peer = find_peer(view->peers, view->peers_count, node_id);
-    bool is_self = node_id == req->backend->node_id;
+    bool is_self = node_id == backend->node_id;
     if (!view->is_leader || (peer == NULL && !is_self)) {
         json_field_null(w, "match_index");
         json_field_null(w, "lag");
@@ -84,37 +83,35 @@ static void put_place(struct json_writer *w, const struct member *member)
     json_field_cstr(w, "raft_address", member->raft_address);
 }
 
-static void put_member(struct json_writer *w, const struct cluster_view *view, const struct request *req, const struct member *member)
+static void put_member(struct json_writer *w, const struct cluster_view *view, const struct backend *backend, const struct member *member)
 {
     json_begin_object(w);
     put_place(w, member);
     json_field_cstr(w, "role", is_voter(&view->status, member->node_id) ? "voter" : "spare");
     json_field_bool(w, "is_leader", view->status.leader_id == member->node_id);
-    json_field_cstr(w, "status", member_word(view, req, member->node_id));
-    put_positions(w, view, req, member->node_id);
+    json_field_cstr(w, "status", member_word(view, backend, member->node_id));
+    put_positions(w, view, backend, member->node_id);
     json_field_cstr(w, "version", member->version);
     json_end_object(w);
 }
 
 /* ---- answers, here or from the leader ---- */
-static uint32_t healthy_voters(const struct cluster_view *view, const struct request *req)
+static uint32_t healthy_voters(const struct cluster_view *view, const struct backend *backend)
 {
     uint32_t count = 0;
     for (uint32_t i = 0; i < view->status.voters_count; i++)
-        if (strcmp(member_word(view, req, view->status.voters[i]), "UNREACHABLE") != 0) count++;
+        if (strcmp(member_word(view, backend, view->status.voters[i]), "UNREACHABLE") != 0) count++;
     return count;
 }
 
-static void respond_members(struct request *req)
+static void put_members(struct json_writer *w, const struct backend *backend)
 {
-    const struct control *control = backend_control(req->backend);
+    const struct control *control = backend_control(backend);
     struct cluster_view view;
-    struct json_writer *w = request_json(req);
-    look(req, &view);
-    uint32_t quorum = view.status.voters_count / 2 + 1, healthy = healthy_voters(&view, req);
-    json_begin_object(w);
+    look(backend, &view);
+    uint32_t quorum = view.status.voters_count / 2 + 1, healthy = healthy_voters(&view, backend);
     json_field_array(w, "members");
-    for (uint32_t i = 0; i < control->members_count; i++) put_member(w, &view, req, &control->members[i]);
+    for (uint32_t i = 0; i < control->members_count; i++) put_member(w, &view, backend, &control->members[i]);
     json_end_array(w);
     json_field_u64(w, "total", control->members_count);
     json_put_key(w, "leader_id");
@@ -123,6 +120,13 @@ static void respond_members(struct request *req)
     json_field_u64(w, "term", view.status.term);
     json_field_u64(w, "quorum", quorum);
     json_field_u64(w, "failures_tolerated", healthy > quorum ? healthy - quorum : 0);
+}
+
+static void respond_members(struct request *req)
+{
+    struct json_writer *w = request_json(req);
+    json_begin_object(w);
+    put_members(w, req->backend);
     json_end_object(w);
     request_respond_json(req, 200);
 }
@@ -146,8 +150,8 @@ static void respond_member(struct request *req)
     if (member == NULL) return;
     struct cluster_view view;
     struct json_writer *w = request_json(req);
-    look(req, &view);
-    put_member(w, &view, req, member);
+    look(req->backend, &view);
+    put_member(w, &view, req->backend, member);
     request_respond_json(req, 200);
 }
 
@@ -164,27 +168,60 @@ static void on_leader_said(void *arg, const struct http_response *response)
     else respond_here(req);
 }
 
-/* Only the leader knows log positions; without it the rest is told. */
-void api_members_list(struct request *req)
+/* Only the leader knows log positions; without it the rest is told. False: there is no other one to ask. */
+static bool ask_leader(const struct request *req, const char *path, http_done_fn on_done, void *arg)
 {
     struct replog_status status = backend_status(req->backend);
     const struct backend *backend = req->backend;
     bool is_other = status.leader_id != 0 && status.leader_id != req->backend->node_id && !req->is_forwarded;
     const char *address = is_other ? backend->address(backend->self, status.leader_id) : NULL;
-    if (address == NULL) {
-        respond_here(req);
-        return;
-    }
+    if (address == NULL) return false;
     OWNED(text_builder) url = { 0 };
     char node[12];
     (void)snprintf(node, sizeof node, "%u", req->backend->node_id);
-    text_append_format(&url, "%s%s", address, req->path);
+    text_append_format(&url, "%s%s", address, path);
     const char *key = req->backend->peer_keys.shown;
     struct http_header headers[] = { { "x-request-id", req->request_id }, { "x-perun-forwarded", node }, { "x-api-key", key },
                                      { "x-perun-peer-key", key } };
     struct http_call call = { .method = HTTP_GET, .url = text_builder_cstr(&url), .headers = headers, .headers_count = ARRAY_COUNT(headers),
-                              .timeout_ms = ASK_LEADER_MS, .on_done = on_leader_said, .arg = req };
+                              .timeout_ms = ASK_LEADER_MS, .on_done = on_done, .arg = arg };
     (void)http_client_start(req->backend->loop, &call);
+    return true;
+}
+
+void api_members_list(struct request *req)
+{
+    if (!ask_leader(req, req->path, on_leader_said, req)) respond_here(req);
+}
+
+/* ---- the same for streams: one question to the leader serves all that wait for it ---- */
+static void stream_own_view(struct api *api)
+{
+    const struct backend *backend = api->backend;
+    OWNED(text_builder) text = { 0 };
+    struct json_writer w = json_writer_of(&text);
+    json_begin_object(&w);
+    if (backend_status(backend).leader_id == 0 && backend->leaderless_since_ms != 0) json_field_time(&w, "stale_since", backend->leaderless_since_ms);
+    put_members(&w, backend);
+    json_end_object(&w);
+    api_events_stream_members(api, text_builder_view(&text));
+}
+
+static void on_leader_said_for_streams(void *arg, const struct http_response *response)
+{
+    struct api *api = arg;
+    api->is_asking_for_members = false;
+    if (api->streams_count == 0) return;
+    if (response->error == 0 && response->status == 200) api_events_stream_members(api, response->body);
+    else stream_own_view(api);
+}
+
+void api_members_for_streams(const struct request *req)
+{
+    struct api *api = req->api;
+    if (api->is_asking_for_members) return;
+    api->is_asking_for_members = ask_leader(req, "/api/v1/cluster/members", on_leader_said_for_streams, api);
+    if (!api->is_asking_for_members) stream_own_view(api);
 }
 
 void api_member_get(struct request *req)
@@ -314,11 +351,11 @@ void api_member_remove(struct request *req)
         request_fail(req, 404, "member_not_found", "There is no member %s", req->args[0]);
         return;
     }
-    look(req, &view);
-    uint32_t voters = view.status.voters_count, healthy = healthy_voters(&view, req);
+    look(req->backend, &view);
+    uint32_t voters = view.status.voters_count, healthy = healthy_voters(&view, req->backend);
     if (is_voter(&view.status, (uint32_t)node_id)) {
         voters--;
-        healthy -= strcmp(member_word(&view, req, (uint32_t)node_id), "UNREACHABLE") != 0;
+        healthy -= strcmp(member_word(&view, req->backend, (uint32_t)node_id), "UNREACHABLE") != 0;
     }
     if (voters == 0 || (healthy < voters / 2 + 1 && !is_forced)) {
         request_fail(req, 409, "quorum_at_risk", "Without it %u of %u voters would be healthy: start the others%s", healthy, voters,
@@ -390,7 +427,7 @@ void api_leader_transfer(struct request *req)
         request_fail(req, 400, "invalid_request", "node_id must be an integer from 1");
         return;
     }
-    look(req, &view);
+    look(req->backend, &view);
     const struct member *member = node_id == 0 ? NULL : control_member(backend_control(req->backend), (uint32_t)node_id);
     if (node_id != 0 && member == NULL) {
         request_fail(req, 404, "member_not_found", "There is no member %u", (unsigned)node_id);
@@ -402,8 +439,8 @@ void api_leader_transfer(struct request *req)
         request_respond(req, 200, text_of(body));
         return;
     }
-    bool is_alone = view.status.voters_count < 2 || healthy_voters(&view, req) < 2;
-    bool is_bad = node_id != 0 && (!is_voter(&view.status, (uint32_t)node_id) || strcmp(member_word(&view, req, (uint32_t)node_id), "HEALTHY") != 0);
+    bool is_alone = view.status.voters_count < 2 || healthy_voters(&view, req->backend) < 2;
+    bool is_bad = node_id != 0 && (!is_voter(&view.status, (uint32_t)node_id) || strcmp(member_word(&view, req->backend, (uint32_t)node_id), "HEALTHY") != 0);
     if (is_alone || is_bad) {
         request_fail(req, 409, "quorum_at_risk", "There is no healthy voter to take over");
         return;

@@ -242,6 +242,21 @@ def test_counters_come_each_second_and_only_those_that_have_changed(fresh, joine
     connection.close()
 
 
+def test_the_stream_of_a_follower_has_the_members_as_the_leader_sees_them_and_says_when_there_is_none(trio):
+    leader = trio.wait_leader()
+    follower, other = (c for c in trio.coordinators if c is not leader)
+    connection, response = open_stream(follower.api, "?members=true")
+
+    def members():
+        _, kind, data = read_events(response, 1)[0]
+        return data if kind == "members" else {}
+    wait_until(lambda: [m["lag"] for m in members().get("members", [])] == [0, 0, 0], 60, "what only the leader knows")
+    leader.kill()
+    other.kill()
+    wait_until(lambda: "stale_since" in members(), 60, "the word that nobody leads")
+    connection.close()
+
+
 def test_streams_are_counted(fresh):
     api = fresh.coordinators[0].api
     open_ones = [open_stream(api) for _ in range(64)]

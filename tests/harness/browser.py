@@ -12,6 +12,33 @@ from .preload import still_network
 from .process import Process, WaitTimeout, wait_until
 
 START_TIMEOUT_S = 60
+FILES = ("[...performance.getEntriesByType('navigation'), ...performance.getEntriesByType('resource')]"
+         ".filter(e => e.name.includes('/ui/')).reduce((sum, e) => sum + e.decodedBodySize, 0)")
+# The contrast of WCAG 2 between each visible text and all that lies below it, in both themes. A canvas reads colours of any notation, and mixes them.
+FAINT = """(() => {
+  const pen = new OffscreenCanvas(1, 1).getContext('2d', { willReadFrequently: true }), known = new Map(), faint = [], root = document.documentElement;
+  const light = layers => {
+    if (!known.has(`${layers}`)) {
+      for (const colour of ['#fff', ...layers]) { pen.fillStyle = colour; pen.fillRect(0, 0, 1, 1); }
+      const [r, g, b] = [...pen.getImageData(0, 0, 1, 1).data].map(v => v / 255).map(v => v <= .04045 ? v / 12.92 : ((v + .055) / 1.055) ** 2.4);
+      known.set(`${layers}`, .2126 * r + .7152 * g + .0722 * b + .05);
+    }
+    return known.get(`${layers}`);
+  };
+  const below = e => e ? [...below(e.parentElement), getComputedStyle(e).backgroundColor] : [];
+  const texts = [...document.body.querySelectorAll('*')].filter(e => [...e.childNodes].some(n => n.nodeType === 3 && n.data.trim())
+    && e.checkVisibility({ visibilityProperty: true }) && !e.closest('textarea, option, :disabled'));
+  for (const theme of ['dark', 'light']) {
+    root.dataset.theme = theme;
+    for (const animation of document.getAnimations()) if (animation instanceof CSSTransition) animation.finish();
+    for (const e of texts) {
+      const layers = below(e), ratio = light([...layers, getComputedStyle(e).color]) / light(layers), contrast = Math.max(ratio, 1 / ratio);
+      if (contrast < 4.5) faint.push(`${theme} ${contrast.toFixed(2)} ${e.localName}.${e.className}: ${e.textContent.slice(0, 30)}`);
+    }
+  }
+  delete root.dataset.theme;
+  return texts.length > 10 ? faint : ['hardly any text'];
+})()"""
 
 
 class Page:
@@ -82,6 +109,13 @@ class Page:
             return wait_until(shown, timeout, f"{part!r} on the page")
         except WaitTimeout as timeout_:
             raise WaitTimeout(f"{timeout_}\nthe page says: {self.text()[:500]!r}\nproblems: {self.problems[:3]}") from None
+
+    def faint_texts(self):
+        return self.run(FAINT)
+
+    def file_bytes(self):
+        """Of the files of the dashboard that it has loaded so far, unpacked."""
+        return self.run(FILES)
 
     def screenshot(self, path):
         path.write_bytes(base64.b64decode(self("Page.captureScreenshot", format="png")["data"]))

@@ -41,6 +41,7 @@ def test_a_killed_worker_is_a_sentence_and_its_pipelines_travel(cluster, page):
         page.wait_text("elsewhere after", ".verdict")
         wait_until(lambda: not any(is_gone for _, is_gone in page.run(TILES)), 30, "every tile on a living worker")
         assert page.text(".figures div:nth-child(3)").split()[:2] == ["Lost", "0"]
+        page.wait_text("after its last sign of life", "#side")
         cluster.wait_leader().kill()                              # whoever served the page: another coordinator answers it from now on
         page.wait_text("1 coordinator away", "h1")
     finally:
@@ -91,6 +92,29 @@ def test_inputs_that_a_broker_forgot_are_not_called_kept(single, page):
     page.wait_text("of 2 pipelines", ".verdict")
     assert "No input lost" not in page.text(".verdict")
     page.wait_text("may have lost inputs", "#now")
+
+
+def test_inputs_that_come_again_are_counted_as_doubled(single, page):
+    single.add_mqtt_connector()
+    numbered = filter_program("in/0", "out/0").replace('"in/0"', '"in/0", sequence: "seq"')
+    assert single.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": numbered}]}).json["status"] == "running"
+    page.open(f"{single.coordinators[0].url}/ui")
+    source = Source(single.broker.port, [])
+    for seq in 5, 6, 6, 7, 5, 8:
+        source.client.publish("in/0", json.dumps({"event_type": "SensorReading", "seq": seq}), qos=1).wait_for_publish(10)
+    source.close()
+    wait_until(lambda: single.api().get("summary").json["events_in"] == 6, 60, "all inputs to be counted")
+    page.wait_text("Doubled\n2\n", ".figures")
+    assert single.api().get("workers/w1").json["memory_used_bytes"] > 1 << 20
+
+
+def test_a_page_leaves_a_coordinator_that_stands_still(cluster, page):
+    home = next(c for c in cluster.coordinators if c is not cluster.wait_leader())
+    page.open(f"{home.url}/ui/#/cluster")
+    page.wait_text("one more may fail", "h1")
+    home.process.freeze()
+    page.wait_text("away", f"[data-key=m{home.id}]")
+    assert str(home.port) not in page.text("#link")
 
 
 def test_who_leads_how_many_may_fail_and_which_versions_run(page):
@@ -395,6 +419,7 @@ def test_a_screen_reader_finds_its_way_through_a_plant_in_trouble(plant, page):
             change_source(page, "80 and", "70 and")
             page.run("document.querySelector('#take').click()")
         page.wait_text(sight, "main")
+        assert page.faint_texts() == [], screen
         parts = spoken(page, screen)
         levels = [level for role, _, level in parts if role == "heading"]
         assert levels[0] == 1 and levels.count(1) == 1 and all(after <= before + 1 for before, after in zip(levels, levels[1:])), (screen, levels)
