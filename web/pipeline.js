@@ -21,10 +21,12 @@ function told(story, path) {
 
 function cause(p) {
   const others = stories(state.events).find(s => s.kind === 'unreached' && s.path === p.path);
+  const [connector] = [...state.health || []].find(([, health]) => health.waiting.includes(p.path)) || [];
   const next = p.state === 'wait'
     ? `${p.worker_id || 'The cluster'} goes on trying; it runs by itself as soon as the cause is gone. What its broker session holds waits for it.`
     : 'It is tried again after 1, 2, 4 .. 30 s.';
-  return html`<div class="reason"><b>Why it does not run</b><ul><li>${p.error || 'It has just been assigned.'}</li>
+  return html`<div class="reason"><b>Why it does not run</b><ul><li>${p.error || 'It has just been assigned.'}${connector
+    ? html`. <a href="#/connectors/${encodeURIComponent(connector)}">Connector ${connector}</a>` : ''}</li>
     ${others ? html`<li>${tell(others)[1]}: no other worker reaches it either.</li>` : ''}<li>${next}</li></ul></div>`;
 }
 

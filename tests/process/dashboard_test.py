@@ -404,7 +404,7 @@ CONTROLS = {"button", "combobox", "DisclosureTriangle", "image", "link", "option
 PICTURES = os.environ.get("PERUN_PICTURES")
 # The address of each screen, what it says when it is whole, and its picture in the documents with its size.
 SCREENS = [("", "ran elsewhere after", ("overview", 1400, 760)), ("pipelines", "runs\n6", None), ("p/ovens/hot", "celsius was", ("inputs", 1200, 640)),
-           ("p/audit/doors", "Why it does not run", None), ("g/ovens", "Pipeline hot: new", None), ("deploy/ovens/hot", "otherwise than now", ("change", 1200, 640)),
+           ("p/audit/doors", "Connector gatehouse", None), ("g/ovens", "Pipeline hot: new", None), ("deploy/ovens/hot", "otherwise than now", ("change", 1200, 640)),
            ("deploy", "no problems", None), ("connectors", "connection refused", None), ("events", "was lost", None), ("cluster", "It comes back by itself", None)]
 
 

@@ -1,0 +1,139 @@
+"""The dashboard on generated data: a real coordinator, whose scripted workers say that they run 1,000 pipelines. Only what holds on a machine of
+any speed is asserted; times are figures of `bench/run dashboard`."""
+import contextlib
+import random
+
+import pytest
+
+from tests.api.scripted_worker import ScriptedWorker
+from tests.harness.browser import Page
+from tests.harness.cluster import Cluster
+from tests.harness.process import wait_until
+
+WORKERS, GROUPS, EACH = (0, 1, 2, 3, 4, 7, 10, 11), 10, 100
+SOURCE = "# Warn above 80 bar.\nstream High = Press\n    .where(running == true)\n    .where(pressure > 80)\n"
+SCREENS = {"": "Doubled", "pipelines": "hall-0/press-3", "p/hall-0/press-3": "pressure > 80", "g/hall-0": "Pipeline press-0: new",
+           "deploy/hall-0/press-3": "no problems", "connectors": "plant", "events": "was created", "cluster": "edge-7"}
+KEY_CODES = {"Tab": 9, "Enter": 13, "Escape": 27, "End": 35, "ArrowLeft": 37, "ArrowRight": 39, "ArrowDown": 40}
+
+
+@pytest.fixture(scope="module")
+def workers():
+    with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=["--ping-misses", "1000", "--heartbeat-timeout", "600"]) as cluster, \
+            contextlib.ExitStack() as stack:
+        made = [stack.enter_context(contextlib.closing(ScriptedWorker(cluster.coordinators[0], f"edge-{n}", max_pipelines=200))).join() for n in WORKERS]
+        cluster.add_mqtt_connector("plant", url="mqtt://127.0.0.1:9")
+        for n in range(GROUPS):
+            pipelines = [{"name": f"press-{n * EACH + i}", "source": SOURCE} for i in range(EACH)]
+            assert cluster.api().post("pipeline-groups?wait=0", {"name": f"hall-{n}", "pipelines": pipelines}).status == 201
+        wait_until(lambda: [status for _, status in cluster.placements().values()] == ["Running"] * GROUPS * EACH, 120, "all to run", every=0.2)
+        for worker in made:
+            count(worker)
+        yield cluster.coordinators[0].url, made
+
+
+def count(worker):
+    dice = random.Random(worker.id)
+    rows = [{"pipeline_name": a["name"], "group": a["group"], "events_in": dice.randrange(10 ** 7), "events_out": dice.randrange(1000), "repeated": 1234}
+            for a in list(worker.assigned.values())]
+    worker.send({"type": "Heartbeat", "events_processed": 0, "pipelines_running": len(rows), "pipeline_metrics": rows})
+
+
+@pytest.fixture(scope="module")
+def page(workers, tmp_path_factory):
+    """One for all tests: what it has loaded and what it keeps adds up."""
+    with Page(tmp_path_factory.mktemp("page")) as opened:
+        opened.open(f"{workers[0]}/ui/")
+        opened.wait_text("1234k", ".figures")
+        yield opened
+
+
+def show(page, screen):
+    page.run(f"location.hash = '#/{screen}'")
+    page.wait_text(SCREENS[screen], f"main.screen-{screen.split('/')[0] or 'overview'}")
+
+
+def press(page, *keys):
+    for key in keys:
+        text = {"text": key} if len(key) == 1 else {"text": "\r"} if key == "Enter" else {}
+        page("Input.dispatchKeyEvent", type="keyDown", key=key, windowsVirtualKeyCode=KEY_CODES.get(key, 0), **text)
+        page("Input.dispatchKeyEvent", type="keyUp", key=key)
+
+
+def test_the_keyboard_reaches_everything(page):
+    def focus(what="title"):
+        return page.run(f"document.activeElement.{what}")
+    show(page, "")
+    page.run("document.querySelector('.tile').focus()")
+    names = page.run("[...document.querySelector('.tiles').children].map(tile => tile.title)")
+    for key, name in ("ArrowRight", names[1]), ("End", names[-1]), ("ArrowLeft", names[-2]):
+        press(page, key)
+        assert focus() == name
+    assert page.run("(s => [s.outlineStyle, s.outlineWidth])(getComputedStyle(document.activeElement))") == ["solid", "2px"]
+    press(page, "Tab")
+    assert focus("textContent") == "edge-1"                        # one stop for all tiles of a worker
+    for digit, screen in enumerate(("pipelines", "deploy", "connectors", "events", "cluster"), 2):
+        press(page, str(digit))
+        wait_until(lambda s=screen: page.run("document.querySelector('main').className") == f"screen-{s}", 60, screen)
+    press(page, "/", *"press-77", "ArrowDown", "Enter")
+    page.wait_text("press-770", "h1")
+    show(page, "deploy/hall-0/press-3")
+    page.run("document.querySelector('#source').focus()")
+    press(page, "Escape", "Tab")
+    assert focus("id") != "source" and page.run("document.querySelector('#source').value") == SOURCE
+
+
+def test_every_screen_can_be_read_in_both_themes_and_at_three_widths(page):
+    for screen in SCREENS:
+        show(page, screen)
+        assert page.faint_texts() == [], screen
+        for width in 800, 390, 1440:
+            page("Emulation.setDeviceMetricsOverride", width=width, height=900, deviceScaleFactor=1, mobile=False)
+            wait_until(lambda w=width: page.run("[innerWidth, document.documentElement.scrollWidth]") == [w, w], 30, f"{screen!r} to fit into {width}")
+
+
+def test_a_list_draws_what_can_be_seen(page):
+    show(page, "pipelines")
+    page.run("scrollTo(0, 1e6)")
+    page.wait_text("hall-9/press-999", "#rows")
+    assert page.run("document.querySelectorAll('#rows tr').length") < 50
+
+
+def test_a_worker_shows_its_own_pipelines_with_the_busiest_first(workers, page):
+    page.run("location.hash = '#/pipelines/worker:edge-1'")
+    page.wait_text(f"all {len(workers[1][1].assigned)}", "#chips")
+    assert page.text("[aria-sort=descending]") == "In /s ↓"
+    page.run("document.querySelector('[data-sort=path]').click()")
+
+
+def test_a_thousand_tiles_outlive_two_losses_within_the_budgets(workers, page):
+    url, (*_, first, second) = workers
+    for screen in reversed(SCREENS):
+        show(page, screen)
+    page.run("document.querySelectorAll('.tile').forEach(tile => { tile.isOld = true; })")
+    for worker in first, second:
+        had = len(worker.assigned)
+        worker.abort()
+        page.wait_text(f"its {had} pipelines ran elsewhere", ".verdict")
+    living = "[...document.querySelectorAll('.worker:not(.gone) .tile.run')].filter(tile => tile.isOld).length"
+    wait_until(lambda: page.run(living) == GROUPS * EACH, 60, "the same tiles on living workers")
+    assert page.faint_texts() == []
+    show(page, "events")
+    wait_until(lambda: f"{had} moved in" in page.run("document.querySelector('.story.bad pre').textContent"), 60, "the last fact of the loss")
+    page("HeapProfiler.collectGarbage")
+    assert page("Runtime.getHeapUsage")["usedSize"] < 50e6
+    assert 0 < page.file_bytes() <= 300 * 1024
+    assert [asked for asked in page.requests if not asked.startswith(url + "/")] == []
+    assert [p for p in page.problems if p.get("entry", {}).get("source") != "network"] == []          # scripted workers have no port for questions
+
+
+def test_a_page_that_only_looks_asks_for_nothing(page):
+    """Members and counters come by the one stream."""
+    show(page, "cluster")
+    updates = "import('./store.js').then(store => new Promise(done => { let n = 4; const stop = store.watch(() => --n || done(stop())); }))"
+
+    def is_quiet():
+        before = len(page.requests)
+        page.run(updates)
+        return len(page.requests) == before
+    wait_until(is_quiet, 60, "four updates without a request")
