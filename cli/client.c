@@ -75,7 +75,7 @@ static void on_done(void *arg, const struct http_response *response)
     pending->is_done = true;
 }
 
-void client_start(struct client *client, size_t server, const char *path, const char *idempotency_key, struct http_call call)
+struct http_client_request *client_start(struct client *client, size_t server, const char *path, const char *idempotency_key, struct http_call call)
 {
     OWNED(text_builder) url = { 0 };
     struct http_header headers[HEADERS_MAX];
@@ -90,7 +90,7 @@ void client_start(struct client *client, size_t server, const char *path, const 
     if (client->options->api_key != NULL) headers[call.headers_count++] = (struct http_header){ "x-api-key", client->options->api_key };
     if (idempotency_key[0] != '\0') headers[call.headers_count++] = (struct http_header){ "idempotency-key", idempotency_key };
     if (client->passphrase != NULL) headers[call.headers_count++] = (struct http_header){ "x-perun-passphrase", client->passphrase };
-    http_client_start(client->loop, &call);
+    return http_client_start(client->loop, &call);
 }
 
 /* One request to one server; 0 when an answer came. */

@@ -45,7 +45,7 @@ int client_open(struct client *client, const struct client_options *options);
 int client_close(struct client *client, int exit_code);
 /* Starts `call` at one server: adds the address and the headers that every request has. `path` begins behind the API prefix;
  * idempotency_key "": none. */
-void client_start(struct client *client, size_t server, const char *path, const char *idempotency_key, struct http_call call);
+struct http_client_request *client_start(struct client *client, size_t server, const char *path, const char *idempotency_key, struct http_call call);
 /* Sends to the servers in turn until one gives a final answer. EXIT_DONE: *out is set (any status; free it). Otherwise the
  * reason was printed: EXIT_NO_COORDINATOR, EXIT_WAITED_IN_VAIN. `path` begins behind the API prefix; body NULL: none. */
 int client_call(struct client *client, enum http_method method, const char *path, const char *body, struct client_answer *out);

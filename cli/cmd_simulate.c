@@ -22,7 +22,7 @@
 #include "common/wire/evt.h"
 #include "worker/engine/explanation.h"
 
-#define REASONS_BYTES_MAX 4096u          /* of one event: a program may have thousands of streams */
+
 #define PROGRESS_EVENTS 1024u            /* between two looks at the clock */
 #define BAD_LINES_SHOWN 20u
 
@@ -42,7 +42,7 @@ static const struct option option_rows[] = {
 struct unused {                          /* events that came to nothing */
     uint64_t count;
     uint64_t first;                      /* its number */
-    const char *reason;
+    struct text_builder reason;
 };
 
 struct simulation {
@@ -60,8 +60,7 @@ struct simulation {
     struct unused unrouted;
     struct unused late;
     struct missing_fields missing;
-    struct text_builder reasons;         /* where the current event ended, and why */
-    bool is_held;                        /* an operator has it */
+    struct explanation explanation;      /* of the current event, with -v */
     int write_errno;                     /* why standard output failed, 0: it did not */
     struct simulation **speaker;         /* whose outputs those of its pipeline are: what the pipeline knows of us */
     struct simulation *follower;         /* has the same inputs and shows nothing; NULL: there is none */
@@ -132,16 +131,14 @@ static void on_output(void *self, const struct pipeline_output *output)
         return;
     }
     s->outputs++;
+    if (s->options->is_verbose) explanation_add_output(&s->explanation, output);
     print_output(s, output->topic, output->payload);
 }
 
 static void on_reason(void *self, const struct pipeline_reason *reason)
 {
     struct simulation *s = *(struct simulation **)self;
-    if (s->is_follower) return;
-    s->is_held |= reason->is_held;
-    if (s->reasons.length >= REASONS_BYTES_MAX) return;
-    text_append_format(&s->reasons, "%s%.*s: %.*s", s->reasons.length == 0 ? ": " : "; ", TEXT_ARGS(reason->stream), TEXT_ARGS(reason->text));
+    if (!s->is_follower) explanation_add_reason(&s->explanation, reason);
 }
 
 /* ---- the clock ---- */
@@ -150,6 +147,7 @@ static void advance(struct simulation *s, int64_t to_ms)
     if (to_ms <= (int64_t)s->now_ms) return;
     s->now_ms = (uint64_t)to_ms;
     pipeline_advance(s->file.pipeline, s->now_ms);
+    explanation_clear(&s->explanation);                     /* what time has caused is of no event */
     pipeline_batch_end(s->file.pipeline);
 }
 
@@ -298,35 +296,34 @@ static void advance_by_field(struct simulation *s, struct text json)
 }
 
 /* ---- inputs ---- */
-static void count_unused(const struct simulation *s, struct unused *unused, const char *reason)
+static void count_unused(const struct simulation *s, struct unused *unused, const struct pipeline_result *result)
 {
     if (unused->count++ > 0) return;
     unused->first = s->events;
-    unused->reason = reason;
+    if (result->is_late) text_append_cstr(&unused->reason, "the clock was past the time that it names");
+    else explanation_append_cause(result, &unused->reason);
 }
 
 static void finish_input(struct simulation *s, const struct pipeline_result *result)
 {
-    if (result->is_late) count_unused(s, &s->late, "the clock was past the time that it names");
+    if (result->is_late) count_unused(s, &s->late, result);
     if (is_compared(s)) bytes_buffer_append(&s->caused, &result->fate, sizeof result->fate);
     if (result->fate == PIPELINE_REJECTED) {
-        count_unused(s, &s->rejected, result->reason);
+        count_unused(s, &s->rejected, result);
         if (result->dead_letter_topic.length > 0 && result->rejected.length <= LIMIT_PAYLOAD_BYTES_MAX) {    /* as with any output */
             s->outputs++;
             print_output(s, result->dead_letter_topic, result->rejected);
         }
     }
-    if (result->fate == PIPELINE_UNROUTED) count_unused(s, &s->unrouted, explanation_why(result));
+    if (result->fate == PIPELINE_UNROUTED) count_unused(s, &s->unrouted, result);
     if (s->options->is_verbose) {
         fflush(stdout);                                     /* the fate stands behind what the event caused */
         progress_clear(&s->progress);
-        const char *reason = explanation_why(result), *mark = result->fate == PIPELINE_UNROUTED || result->is_of_another ? ": " : " ";
-        const char *fate = explanation_fate(result, !s->options->has_reasons || result->outputs > 0, s->is_held || s->reasons.length == 0);
-        fprintf(stderr, "event %" PRIu64 ": %s%s%s%s\n", s->events, fate, reason == NULL ? "" : mark, reason == NULL ? "" : reason,
-                text_builder_cstr(&s->reasons));
+        OWNED(text_builder) line = { 0 };
+        explanation_append_line(&s->explanation, result, &line);
+        explanation_clear(&s->explanation);
+        fprintf(stderr, "event %" PRIu64 ": %s\n", s->events, text_builder_cstr(&line));
     }
-    text_builder_clear(&s->reasons);
-    s->is_held = false;
     pipeline_batch_end(s->file.pipeline);
 }
 
@@ -431,7 +428,8 @@ static int run_events(struct simulation *s)
 static void print_unused(const struct simulation *s, const char *fate, const struct unused *unused)
 {
     if (s->options->is_verbose || unused->count == 0) return;
-    fprintf(stderr, "%s: %" PRIu64 ", first event %" PRIu64 ": %s (-v tells of each)\n", fate, unused->count, unused->first, unused->reason);
+    fprintf(stderr, "%s: %" PRIu64 ", first event %" PRIu64 ": %.*s (-v tells of each)\n", fate, unused->count, unused->first,
+            TEXT_ARGS(text_builder_view(&unused->reason)));
 }
 
 /* ---- limits (docs/vpl.md, 11): what the program could not do, by the names that a worker's log has for it ---- */
@@ -482,7 +480,7 @@ static void print_summary(const struct simulation *s, uint64_t began_ns)
     double seconds = (double)(clock_monotonic_ns() - began_ns) / 1e9;
     double rate = seconds > 0 ? (double)s->events / seconds : 0;
     print_unused(s, "rejected", &s->rejected);
-    print_unused(s, "unrouted", &s->unrouted);
+    print_unused(s, "not taken", &s->unrouted);
     print_unused(s, "late", &s->late);
     print_limits(s);
     if (s->events > 0) missing_fields_print(&s->missing);
@@ -526,7 +524,10 @@ static int run_program(struct simulation *s)
     exit_code = finish(s, exit_code);
     print_summary(s, began_ns);
     missing_fields_close(&s->missing);
-    text_builder_free(&s->reasons);
+    explanation_free(&s->explanation);
+    text_builder_free(&s->rejected.reason);
+    text_builder_free(&s->unrouted.reason);
+    text_builder_free(&s->late.reason);
     return exit_code;
 }
 

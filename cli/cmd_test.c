@@ -261,7 +261,7 @@ static void write_expected(struct test *test, struct text got)
     if (is_written) printf("wrote %s\n", test->expected);
     else text_append_format(&test->wrong, "  %s: %s\n", test->expected, strerror(errno));
 }
-/* Where the first events ended, and why: "event 3: filtered: Hot: t > 80 is false (t = 72)". */
+/* Where the first events ended, and why: "event 3: no: t > 80 is false (t = 72)". */
 static void add_reasons(struct text_builder *wrong, struct arguments *arguments, const struct simulated *as)
 {
     OWNED(text_builder) out = { 0 }, said = { 0 };
@@ -272,6 +272,7 @@ static void add_reasons(struct text_builder *wrong, struct arguments *arguments,
     for (uint32_t shown = 0; rest.length > 0 && shown < LINES_SHOWN;) {
         (void)text_cut(rest, '\n', &line, &rest);
         if (!text_starts_with(line, "event ") || !text_cut(line, ':', &fate, &reason) || !text_cut(reason, ':', &fate, &reason)) continue;
+        if (text_is(fate, " out") && memchr(reason.data, ';', reason.length) == NULL) continue;       /* and no stream has stopped it */
         text_append_format(wrong, "  %.*s\n", TEXT_ARGS(line));
         shown++;
     }

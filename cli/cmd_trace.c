@@ -1,50 +1,48 @@
-/* perun trace GROUP [PIPELINE]: inputs as they come, what becomes of each, and why; at the end the reasons with their numbers. Each pipeline is asked again
- * and again at the coordinators, so it may move meanwhile. */
-#include <signal.h>
+/* perun trace GROUP [PIPELINE]: inputs as they come, what becomes of each, and why; at the end the reasons with their numbers. A coordinator streams
+ * that for each pipeline, wherever it runs; when it falls silent, the next one does. */
+#include <inttypes.h>
 #include <stdlib.h>
 #include <unistd.h>
 
 #include "cli/client.h"
+#include "cli/rates.h"
 #include "cli/screen.h"
-#include "cli/table.h"
+#include "cli/trace_sum.h"
 #include "common/base/clock.h"
-#include "common/base/map.h"
 #include "common/base/mem.h"
 #include "common/net/loop.h"
-#include "worker/engine/pipeline.h"
 
-#define ASK_MS 250u
-#define WHAT_COLUMNS 60u
-#define REASONS_SHOWN 20u
+#define LOOK_MS 50u
+#define AGAIN_MS 250u                        /* between two tries to open a stream */
+#define SILENT_MS 5000u                      /* a coordinator sends something each second */
+#define MEASURE_MS 1000u                     /* the first line has a rate: all others wait for it */
+#define WHAT_COLUMNS 46u
+#define TOPIC_COLUMNS 8u                     /* with less room there is none */
 
 struct trace_options {
     struct client_options client;
     char *fate;
     double seconds;
-    uint64_t count, line;
+    uint64_t once, line;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct trace_options, fate, "fate", TEXT, NULL, "only these: passed, held, filtered, rejected, unrouted, failed; several with commas")
+    OPTION_ROW(struct trace_options, fate, "fate", TEXT, NULL, "only these: out, no, skip (not taken), held, rejected, failed; several with commas")
     OPTION_ROW(struct trace_options, line, "operator", U64, "0", "only inputs that end or wait at the operator in this line of the program")
     OPTION_ROW(struct trace_options, seconds, "for", F64, "0", "ends after so many seconds; 0: when it is interrupted")
-    OPTION_ROW(struct trace_options, count, "count", U64, "0", "ends after so many inputs were shown")
+    OPTION_ROW(struct trace_options, once, "once", U64, "0", "ends after so many inputs were shown")
 };
-
-enum { EVENTS_IN, EVENTS_PASSED, EVENTS_FILTERED, EVENTS_REJECTED, EVENTS_FAILED, COUNTERS };
-static const char *const counters[COUNTERS] = { "events_in", "events_passed", "events_filtered", "events_rejected", "events_failed" };
 
 struct traced {
+    struct trace *trace;
     char *name;                              /* with its replica: "px#1" */
-    char *worker;                            /* that answered last; NULL: none has */
-    uint64_t epoch, count;                   /* as its last answer said */
-    uint64_t counted[COUNTERS];              /* the same */
-    uint64_t lost_ms;                        /* since when none answers; 0: one does */
-};
-struct rule {                                /* why events went no further in a stream */
-    char *text;
-    char *field;                             /* the first one that it read; NULL: it was never a number */
-    double low, high;
-    uint64_t count, numbers;                 /* how often it was one */
+    struct http_client_request *stream;      /* NULL: none is open */
+    size_t server;
+    struct text_builder received;            /* no whole event yet */
+    uint64_t heard_ms;                       /* or it was opened, or has ended */
+    size_t failures;                         /* of streams in a row, without an event */
+    char *worker;                            /* NULL: it has not been seen running */
+    uint64_t version, inputs, began_ms;      /* for its first line */
+    bool is_running, is_introduced, is_interrupted;
 };
 struct trace {
     struct client *client;
@@ -52,20 +50,19 @@ struct trace {
     const char *group;
     struct traced *pipelines;
     size_t pipelines_count;
-    uint64_t totals[COUNTERS];
+    struct trace_sum sum;
+    struct text_builder lines;               /* not printed yet */
     uint64_t shown, began_ms;
-    bool has_gap;                            /* a worker could not say what came last */
+    int exit_code;
+    bool is_over;
+    bool has_gap;                            /* a worker or coordinator could not say what came last */
     bool is_other;                           /* the list of pipelines is to be read again */
-    struct map rules;                        /* text -> struct rule */
 };
-
-static volatile sig_atomic_t is_interrupted;
 
 static void on_signal(void *arg, int signal_number)
 {
-    (void)arg;
     (void)signal_number;
-    is_interrupted = 1;
+    ((struct trace *)arg)->is_over = true;
 }
 
 /* ---- which pipelines ---- */
@@ -90,7 +87,8 @@ static int find_pipelines(struct trace *trace, const char *wanted)
     for (const struct json *placement = json_first(placements); placement != NULL; placement = json_next(placement)) {
         const char *name = json_text_or(placement, "pipeline_name", "");
         text_append_format(&path, "%s%s", path.length == 0 ? "" : ", ", name);
-        if (is_asked_for(name, wanted)) trace->pipelines[trace->pipelines_count++].name = mem_strdup(name);
+        if (is_asked_for(name, wanted))
+            trace->pipelines[trace->pipelines_count++] = (struct traced){ .trace = trace, .name = mem_strdup(name), .server = trace->client->server_at };
     }
     if (trace->pipelines_count > 0) return EXIT_DONE;
     fprintf(stderr, "perun trace: there is no pipeline '%s' in '%s', but %s\n", wanted == NULL ? "" : wanted, trace->group,
@@ -98,335 +96,290 @@ static int find_pipelines(struct trace *trace, const char *wanted)
     return EXIT_FAILED;
 }
 
-/* ---- one input ---- */
-static void append_reasons(struct text_builder *out, const struct json *reasons)
+/* ---- lines ---- */
+static void print_harmless(struct text_builder *line)
 {
-    for (const struct json *reason = json_first(reasons); reason != NULL; reason = json_next(reason))
-        text_append_format(out, "%s%s: %s", reason == json_first(reasons) ? "" : "; ", json_text_or(reason, "stream", ""), json_text_or(reason, "text", ""));
+    screen_make_harmless(line);
+    puts(text_builder_cstr(line));
 }
 
-/* "filtered: Hot: celsius > 80 is false (celsius = 72)", as `perun simulate --why` says it; of what passes, where to. */
-static void append_fate(struct text_builder *out, const struct json *input)
-{
-    const struct json *outputs = json_get(input, "outputs"), *reasons = json_get(input, "reasons");
-    const char *why = json_text_or(input, "why", "");
-    text_append_format(out, "%s%s%s", json_text_or(input, "fate", "unknown"), *why == '\0' ? "" : ": ", why);
-    if (json_count(outputs) == 0 && json_count(reasons) == 0) return;
-    text_append_cstr(out, ": ");
-    if (json_count(outputs) == 0) append_reasons(out, reasons);
-    for (const struct json *output = json_first(outputs); output != NULL; output = json_next(output)) {
-        struct text topic;
-        if (json_as_text(output, &topic) == 0) text_append_format(out, "%s%.*s", output == json_first(outputs) ? "" : ", ", TEXT_ARGS(topic));
-    }
-}
-
-/* What devices send may hold anything; on a terminal it must not be obeyed. */
-static void make_harmless(struct text_builder *line)
-{
-    for (size_t i = 0; i < line->length; i++) {
-        unsigned char byte = (unsigned char)line->data[i];
-        bool is_c1 = byte == 0xc2 && i + 1 < line->length && (unsigned char)line->data[i + 1] < 0xa0;
-        if (byte < 0x20 || byte == 0x7f) line->data[i] = '?';
-        if (is_c1) line->data[i] = line->data[i + 1] = '?';
-    }
-}
-
-static void print_input(const struct trace *trace, const struct traced *traced, const struct json *input)
+static void introduce(struct traced *traced)
 {
     OWNED(text_builder) line = { 0 };
-    const char *at = json_text_or(input, "at", "");
-    size_t rows, columns, used;
-    if (client_is_json_output(trace->client)) {
-        struct json_writer w = json_writer_of(&line);
-        json_begin_object(&w);
-        json_field_cstr(&w, "group", trace->group);
-        json_field_cstr(&w, "pipeline", traced->name);
-        json_field_cstr(&w, "worker_id", traced->worker);
-        json_field_value(&w, "input", input);
-        json_end_object(&w);
-        puts(text_builder_cstr(&line));
-        return;
+    uint64_t passed_ms = clock_monotonic_ms() - traced->began_ms;
+    double rate = (double)traced->inputs * 1000 / (double)(passed_ms < MEASURE_MS ? MEASURE_MS : passed_ms);
+    text_append_format(&line, "%s/%s runs on %s, version %" PRIu64 ", %.*f inputs a second. Ctrl-C sums up.", traced->trace->group, traced->name,
+                       traced->worker, traced->version, rates_decimals(rate), rate);
+    print_harmless(&line);
+    traced->is_introduced = true;
+}
+
+static void print_lines(struct trace *trace, bool is_last)
+{
+    bool must_wait = false;
+    for (size_t i = 0; i < trace->pipelines_count && !client_is_json_output(trace->client); i++) {
+        struct traced *traced = &trace->pipelines[i];
+        if (traced->worker == NULL || traced->is_introduced) continue;
+        if (is_last || clock_monotonic_ms() > traced->began_ms + MEASURE_MS + 2 * LOOK_MS) introduce(traced);
+        else must_wait = true;
     }
-    text_append_format(&line, "%.12s  ", strlen(at) > 11 ? at + 11 : at);           /* the time of the day */
-    if (trace->pipelines_count > 1) text_append_format(&line, "%s  ", traced->name);
-    size_t before = line.length;
-    append_fate(&line, input);
-    size_t reason_end = line.length;
-    (void)screen_fit(text_slice(line.data + before, line.length - before), SIZE_MAX, &used);
-    screen_size(&rows, &columns);
-    bool is_screen = isatty(STDOUT_FILENO), has_columns = !is_screen || before + WHAT_COLUMNS < columns;
-    text_append_format(&line, "%*s  %s  %s%s", has_columns && used < WHAT_COLUMNS ? (int)(WHAT_COLUMNS - used) : 0, "", json_text_or(input, "topic", ""),
-                       json_text_or(input, "payload", ""), json_bool_or(input, "truncated", false) ? "..." : "");
-    make_harmless(&line);
-    size_t end = is_screen && has_columns ? screen_fit(text_builder_view(&line), columns, &used) : line.length;
-    line.length = end < reason_end ? reason_end : end;       /* the reason is always whole */
-    fwrite(line.data, 1, line.length, stdout);
-    putchar('\n');
-}
-
-/* ---- the sum ---- */
-/* `reason` NULL: there is none but the fate. */
-static void count_rule(struct trace *trace, struct text key, const struct json *reason)
-{
-    double value = 0;
-    bool has_value = json_as_f64(json_get(reason, "value"), &value) == 0;
-    struct rule *rule = map_get(&trace->rules, key);
-    if (rule == NULL) {
-        rule = mem_zalloc(sizeof *rule);
-        rule->text = mem_strndup(key.data, key.length);
-        (void)map_put(&trace->rules, key, rule);
-    }
-    rule->count++;
-    if (!has_value) return;
-    if (rule->numbers == 0) mem_replace(&rule->field, json_text_or(reason, "field", ""));
-    if (rule->numbers == 0 || value < rule->low) rule->low = value;
-    if (rule->numbers == 0 || value > rule->high) rule->high = value;
-    rule->numbers++;
-}
-
-static void count_reasons(struct trace *trace, const struct traced *traced, const struct json *input)
-{
-    const char *fate = json_text_or(input, "fate", ""), *why = json_text_or(input, "why", "");
-    const struct json *reasons = json_get(input, "reasons");
-    OWNED(text_builder) key = { 0 };
-    if (json_count(reasons) == 0 && strcmp(fate, "passed") != 0) {
-        text_append_format(&key, "%s%s%s%s%s", trace->pipelines_count > 1 ? traced->name : "", trace->pipelines_count > 1 ? "  " : "", fate,
-                           *why == '\0' ? "" : ": ", why);
-        count_rule(trace, text_builder_view(&key), NULL);
-    }
-    for (const struct json *reason = json_first(reasons); reason != NULL; reason = json_next(reason)) {
-        text_builder_clear(&key);
-        if (trace->pipelines_count > 1) text_append_format(&key, "%s  ", traced->name);
-        text_append_format(&key, "line %llu  %s: %s", (unsigned long long)json_u64_or(reason, "line", 0), json_text_or(reason, "stream", ""),
-                           json_text_or(reason, "rule", ""));
-        count_rule(trace, text_builder_view(&key), reason);
-    }
-}
-
-static int compare_counts(const void *a, const void *b)
-{
-    const struct rule *const *x = a, *const *y = b;
-    return (*x)->count != (*y)->count ? ((*x)->count > (*y)->count ? -1 : 1) : strcmp((*x)->text, (*y)->text);
-}
-
-static void print_rules(const struct trace *trace)
-{
-    struct rule **sorted = mem_zalloc_array(trace->rules.count + 1, sizeof *sorted);
-    size_t count = 0;
-    MAP_EACH(entry, &trace->rules) sorted[count++] = entry->value;
-    qsort(sorted, count, sizeof *sorted, compare_counts);
-    for (size_t i = 0; i < count && i < REASONS_SHOWN; i++) {
-        const struct rule *rule = sorted[i];
-        OWNED(text_builder) line = { 0 };
-        text_append_format(&line, "%7llu  %s", (unsigned long long)rule->count, rule->text);
-        if (rule->field != NULL && rule->low < rule->high) text_append_format(&line, "; %s was %g to %g", rule->field, rule->low, rule->high);
-        else if (rule->field != NULL) text_append_format(&line, "; %s was %g", rule->field, rule->low);
-        if (rule->numbers > 0 && rule->numbers < rule->count) text_append_cstr(&line, ", or no number");
-        make_harmless(&line);
-        puts(text_builder_cstr(&line));
-    }
-    if (count > REASONS_SHOWN) printf("         and %zu more reasons\n", count - REASONS_SHOWN);
-    free(sorted);
-}
-
-static void print_sum(const struct trace *trace)
-{
-    const uint64_t *n = trace->totals;
-    if (client_is_json_output(trace->client)) return;
-    printf("%llu inputs in %llu s, %llu shown: %llu passed or held, %llu filtered, %llu rejected, %llu failed\n", (unsigned long long)n[EVENTS_IN],
-           (unsigned long long)(clock_monotonic_ms() - trace->began_ms + 500) / 1000, (unsigned long long)trace->shown, (unsigned long long)n[EVENTS_PASSED],
-           (unsigned long long)n[EVENTS_FILTERED], (unsigned long long)n[EVENTS_REJECTED], (unsigned long long)n[EVENTS_FAILED]);
-    bool is_running = false;
-    for (size_t i = 0; i < trace->pipelines_count; i++) is_running |= trace->pipelines[i].worker != NULL && trace->pipelines[i].lost_ms == 0;
-    if (n[EVENTS_IN] == 0 && is_running) puts("nothing came: does anybody publish on the topics that stand in `.from`?");
-    print_rules(trace);
-    if (trace->has_gap) puts("its former worker did not answer: what came there last may be missing here");
-}
-
-/* ---- asking ---- */
-static void say(const struct trace *trace, const struct traced *traced, const char *what)
-{
-    if (client_is_json_output(trace->client)) fprintf(stderr, "%s/%s %s\n", trace->group, traced->name, what);
-    else printf("-- %s/%s %s --\n", trace->group, traced->name, what);
-}
-
-static void take_counts(struct trace *trace, struct traced *traced, const struct json *answer, bool is_same)
-{
-    for (size_t i = 0; i < COUNTERS; i++) {
-        uint64_t now = json_u64_or(answer, counters[i], 0);
-        bool is_first = traced->worker == NULL;              /* what came before us is not ours */
-        if (!is_first) trace->totals[i] += now - (is_same && traced->counted[i] <= now ? traced->counted[i] : 0);
-        traced->counted[i] = now;
-    }
-}
-
-/* Is it one of those in the list with commas? */
-static bool is_listed(const char *fate, const char *list)
-{
-    struct text rest = text_of(list), one;
-    bool has_more = true;
-    while (has_more) {
-        has_more = text_cut(rest, ',', &one, &rest);
-        if (text_is(text_trim(one), fate)) return true;
-    }
-    return false;
-}
-
-static bool is_shown(const struct trace *trace, const struct json *input)
-{
-    bool is_there = trace->options->line == 0;
-    for (const struct json *reason = json_first(json_get(input, "reasons")); reason != NULL; reason = json_next(reason))
-        is_there |= json_u64_or(reason, "line", 0) == trace->options->line;
-    return is_there && (trace->options->fate == NULL || is_listed(json_text_or(input, "fate", ""), trace->options->fate));
-}
-
-/* How many of the list are none. */
-static size_t count_unknown_fates(const char *list)
-{
-    size_t known = is_listed("held", list), all = 1;
-    for (const char *at = list; *at != '\0'; at++) all += *at == ',';
-    for (size_t i = 0; i < PIPELINE_FATES; i++) known += is_listed(pipeline_fate_names[i], list);
-    return all > known ? all - known : 0;
-}
-
-static bool is_over(const struct trace *trace)
-{
-    const struct trace_options *options = trace->options;
-    bool is_late = options->seconds > 0 && (double)(clock_monotonic_ms() - trace->began_ms) >= options->seconds * 1000;
-    return is_interrupted || is_late || (options->count > 0 && trace->shown >= options->count);
-}
-
-static void take_inputs(struct trace *trace, const struct traced *traced, const struct json *answer)
-{
-    const struct json *inputs = json_get(answer, "inputs");
-    for (const struct json *input = json_first(inputs); input != NULL && !is_over(trace); input = json_next(input)) {
-        count_reasons(trace, traced, input);
-        if (!is_shown(trace, input)) continue;
-        trace->shown++;
-        print_input(trace, traced, input);
-    }
-}
-
-/* Asks for what follows the last answer. `ended_on` NULL: the worker that runs it now. *errors (the caller's) gets what would have been printed. */
-static int call(struct trace *trace, const struct traced *traced, const char *ended_on, struct client_answer *answer, char **errors)
-{
-    OWNED(text_builder) path = { 0 };
-    size_t errors_length = 0;
-    client_append_pipeline(&path, trace->group, traced->name);
-    text_append_format(&path, "/trace?epoch=%llu&after=%llu", (unsigned long long)traced->epoch, (unsigned long long)traced->count);
-    if (ended_on != NULL) text_append_format(&path, "&ended_on=%s", ended_on);
-    trace->client->errors = open_memstream(errors, &errors_length);
-    int exit_code = client_call(trace->client, HTTP_GET, text_builder_cstr(&path), NULL, answer);
-    if (exit_code == EXIT_DONE && (exit_code = client_outcome(answer)) != EXIT_DONE) client_print_error(trace->client, answer, NULL);
-    fclose(trace->client->errors);
-    trace->client->errors = stderr;
-    return exit_code;
-}
-
-/* It has moved: what came between the last answer and that. */
-static void take_rest(struct trace *trace, struct traced *traced)
-{
-    OWNED(client_answer) answer = { 0 };
-    char *errors = NULL;
-    bool is_there = call(trace, traced, traced->worker, &answer, &errors) == EXIT_DONE && json_u64_or(answer.json, "epoch", 0) == traced->epoch;
-    free(errors);
-    trace->has_gap |= !is_there;
-    if (!is_there) return;
-    take_counts(trace, traced, answer.json, true);
-    take_inputs(trace, traced, answer.json);
-}
-
-static void take_answer(struct trace *trace, struct traced *traced, const struct json *answer)
-{
-    OWNED(text_builder) news = { 0 };
-    const char *worker = json_text_or(answer, "worker_id", "");
-    uint64_t epoch = json_u64_or(answer, "epoch", 0);
-    if (traced->worker == NULL) text_append_format(&news, "runs on %s; Ctrl-C sums up", worker);
-    else if (traced->lost_ms > 0) text_append_format(&news, "runs on %s after %llu ms", worker, (unsigned long long)(clock_monotonic_ms() - traced->lost_ms));
-    else if (strcmp(traced->worker, worker) != 0) text_append_format(&news, "runs on %s now", worker);
-    else if (traced->epoch != epoch) text_append_cstr(&news, "was started anew");
-    if (traced->worker != NULL && traced->epoch != epoch) take_rest(trace, traced);
-    take_counts(trace, traced, answer, traced->epoch == epoch);
-    mem_replace(&traced->worker, worker);
-    traced->epoch = epoch;
-    traced->count = json_u64_or(answer, "count", 0);
-    traced->lost_ms = 0;
-    if (news.length > 0) say(trace, traced, text_builder_cstr(&news));
-    take_inputs(trace, traced, answer);
+    if (!must_wait) fputs(text_builder_cstr(&trace->lines), stdout);
+    if (!must_wait) text_builder_clear(&trace->lines);
     command_flush();
 }
 
-/* EXIT_DONE also while nobody can answer: that may pass. */
-static int ask(struct trace *trace, struct traced *traced)
+/* The time of the day, and the pipeline if there are several. Returns the columns. */
+static size_t begin_line(const struct traced *traced, const char *at)
 {
-    OWNED(client_answer) answer = { 0 };
-    char *reason = NULL;
-    int exit_code = call(trace, traced, NULL, &answer, &reason);
-    trace->is_other = answer.status == 404;                  /* the group has other pipelines now, or replicas, or is gone */
-    bool is_final = exit_code != EXIT_DONE && answer.status >= 400 && answer.status < 500 && !trace->is_other;
-    if (exit_code == EXIT_DONE) take_answer(trace, traced, answer.json);
-    else if (trace->is_other) exit_code = EXIT_DONE;
-    else if (is_final) fputs(reason, stderr);
-    else if (traced->lost_ms == 0) {
-        traced->lost_ms = clock_monotonic_ms();
-        reason[strcspn(reason, "\n")] = '\0';
-        say(trace, traced, strncmp(reason, "perun: ", 7) == 0 ? reason + 7 : reason);
-        command_flush();
-    }
-    free(reason);
-    return is_final ? exit_code : EXIT_DONE;
+    struct trace *trace = traced->trace;
+    OWNED(text_builder) begin = { 0 };
+    text_append_format(&begin, "%.12s  ", strlen(at) > 11 ? at + 11 : at);
+    size_t widest = 0;
+    for (size_t i = 0; i < trace->pipelines_count; i++)
+        if (screen_width(text_of(trace->pipelines[i].name)) > widest) widest = screen_width(text_of(trace->pipelines[i].name));
+    if (trace->pipelines_count > 1) text_append_format(&begin, "%s%*s  ", traced->name, (int)(widest - screen_width(text_of(traced->name))), "");
+    screen_make_harmless(&begin);
+    text_append(&trace->lines, text_builder_view(&begin));
+    return screen_width(text_builder_view(&begin));
 }
 
-static void free_pipelines(struct trace *trace)
+/* The reason is always whole: behind a long one topic and payload have a line of their own, and they are cut where the window ends. */
+static void add_input(const struct traced *traced, const struct json *input)
 {
+    static const enum screen_colour colours[FATES + 1] = { [FATE_OUT] = SCREEN_GREEN, [FATE_SKIP] = SCREEN_YELLOW, [FATE_HELD] = SCREEN_BLUE,
+                                                           [FATE_REJECTED] = SCREEN_RED, [FATE_FAILED] = SCREEN_RED };
+    OWNED(text_builder) what = { 0 }, rest = { 0 };
+    struct text_builder *out = &traced->trace->lines;
+    enum fate fate = fate_find(text_of(json_text_or(input, "fate", "")));
+    const char *text = json_text_or(input, "text", ""), *payload = json_text_or(input, "payload", NULL);
+    size_t rows, columns = SIZE_MAX, before = begin_line(traced, json_text_or(input, "at", "")), topic_at = before + WHAT_COLUMNS + 2;
+    if (isatty(STDOUT_FILENO)) screen_size(&rows, &columns);
+    text_append_format(&what, "%s%s%s", fate_words[fate], *text == '\0' ? "" : ": ", text);
+    text_append_format(&rest, "%s%s%s%s", json_text_or(input, "topic", ""), payload == NULL ? "" : "  ", payload == NULL ? "" : payload,
+                       json_bool_or(input, "truncated", false) ? "..." : "");
+    screen_make_harmless(&what);
+    screen_make_harmless(&rest);
+    screen_append_coloured(out, colours[fate], text_builder_view(&what));
+    size_t used = screen_width(text_builder_view(&what));
+    if (topic_at + TOPIC_COLUMNS <= columns) {
+        text_append_format(out, "%s%*s", used > WHAT_COLUMNS ? "\n" : "", (int)(used > WHAT_COLUMNS ? topic_at : topic_at - before - used), "");
+        screen_append_cut(out, text_builder_view(&rest), columns - topic_at);
+    }
+    text_append_char(out, '\n');
+}
+
+/* Between the inputs. Beside JSON it goes to standard error. */
+PRINTF_LIKE(2, 3) static void say(const struct traced *traced, const char *format, ...)
+{
+    OWNED(text_builder) what = { 0 };
+    char now[CLOCK_RFC3339_BYTES];
+    va_list args;
+    va_start(args, format);
+    text_append_format_list(&what, format, args);
+    va_end(args);
+    screen_make_harmless(&what);
+    if (client_is_json_output(traced->trace->client)) {
+        fprintf(stderr, "%s/%s: %s\n", traced->trace->group, traced->name, text_builder_cstr(&what));
+        return;
+    }
+    clock_format_rfc3339((int64_t)clock_wall_ms(), now);
+    (void)begin_line(traced, now);
+    text_append_format(&traced->trace->lines, "-- %s --\n", text_builder_cstr(&what));
+}
+
+static void say_move(const struct traced *traced, const struct json *move)
+{
+    char after[48] = "";
+    const char *why = json_text_or(move, "why", ""), *from = json_text_or(move, "from", ""), *to = json_text_or(move, "worker_id", "");
+    if (json_is(json_get(move, "after_ms"), JSON_NUMBER)) (void)snprintf(after, sizeof after, " after %" PRIu64 " ms", json_u64_or(move, "after_ms", 0));
+    if (strcmp(why, "lost") == 0) say(traced, "%s was lost; runs on %s%s", from, to, after);
+    else if (strcmp(why, "moved") == 0) say(traced, "moved from %s; runs on %s%s", from, to, after);
+    else say(traced, "was started anew; runs on %s, version %" PRIu64, to, json_u64_or(move, "version", 0));
+}
+
+static void add_json(const struct traced *traced, struct text event, const struct json *data)
+{
+    struct json_writer w = json_writer_of(&traced->trace->lines);
+    json_begin_object(&w);
+    json_field_text(&w, "event", event);
+    json_field_cstr(&w, "group", traced->trace->group);
+    json_field_cstr(&w, "pipeline", traced->name);
+    for (const struct json *member = json_first(data); member != NULL; member = json_next(member)) json_field_value(&w, json_key(member), member);
+    json_end_object(&w);
+    text_append_char(w.out, '\n');
+}
+
+static void print_sum(const struct trace *trace, bool is_running)
+{
+    OWNED(text_builder) fates = { 0 };
+    const struct trace_sum *sum = &trace->sum;
+    trace_sum_append_fates(sum, &fates);
+    printf("%" PRIu64 " inputs in %" PRIu64 " s, %" PRIu64 " shown%s\n", sum->inputs, (clock_monotonic_ms() - trace->began_ms + 500) / 1000, trace->shown,
+           text_builder_cstr(&fates));
+    if (sum->inputs == 0 && is_running) puts("nothing came: does anybody publish on the topics that stand in `.from`?");
+    trace_sum_each_reason(sum, print_harmless);
+    if (sum->explained < sum->inputs && sum->rules.count > 0) printf("the reasons are of a sample of %" PRIu64 " inputs\n", sum->explained);
+    if (trace->has_gap) puts("a worker or coordinator fell silent: what came there last may be missing here");
+}
+
+/* ---- streams ---- */
+static bool has_enough(const struct trace *trace) { return trace->options->once > 0 && trace->shown >= trace->options->once; }
+
+static void take_place(struct traced *traced, const struct json *place)
+{
+    if (traced->worker == NULL) traced->began_ms = clock_monotonic_ms();
+    if (!traced->is_introduced) traced->version = json_u64_or(place, "version", 0);
+    if (traced->worker == NULL || traced->is_introduced) mem_replace(&traced->worker, json_text_or(place, "worker_id", ""));
+    traced->trace->has_gap |= json_bool_or(place, "has_gap", false);
+    traced->is_running = true;
+    traced->is_interrupted = false;
+}
+
+static void take_event(struct traced *traced, struct text event, const struct json *data)
+{
+    struct trace *trace = traced->trace;
+    if (trace->is_over || (text_is(event, "input") && has_enough(trace))) return;
+    if (client_is_json_output(trace->client)) add_json(traced, event, data);
+    else if (text_is(event, "input")) add_input(traced, data);
+    else if (text_is(event, "moved")) say_move(traced, data);
+    else if (text_is(event, "waiting")) say(traced, "%s", json_text_or(data, "text", ""));
+    else if (text_is(event, "running") && traced->worker != NULL) say(traced, "runs on %s", json_text_or(data, "worker_id", ""));
+    if (text_is(event, "running") || text_is(event, "moved")) take_place(traced, data);
+    trace->shown += text_is(event, "input");
+    trace->is_other |= text_is(event, "end");                /* the group has other pipelines now, or replicas, or is gone */
+    traced->is_running &= !text_is(event, "waiting");
+    if (!text_is(event, "reasons")) return;
+    trace_sum_add(&trace->sum, data, trace->pipelines_count > 1 ? traced->name : NULL);
+    traced->inputs += json_u64_or(data, "inputs", 0);
+    trace->is_over = has_enough(trace) && json_u64_or(data, "shown", 0) > 0;              /* the last ones are counted now */
+}
+
+/* "event: NAME\ndata: JSON\n\n". An error is no such thing, and stays until the stream has ended. */
+static void on_piece(void *arg, struct text piece)
+{
+    struct traced *traced = arg;
+    struct text_builder *received = &traced->received;
+    char *end;
+    text_append(received, piece);
+    while (text_starts_with(text_builder_view(received), "event: ") && (end = memmem(received->data, received->length, "\n\n", 2)) != NULL) {
+        struct text event, source;
+        struct json *data = NULL;
+        struct json_error why;
+        size_t length = (size_t)(end - received->data) + 2;
+        (void)text_cut(text_slice(received->data + strlen("event: "), length - strlen("event: ")), '\n', &event, &source);
+        if (text_starts_with(source, "data:") && json_parse(&data, text_slice(source.data + 5, source.length - 5), &why) == 0) take_event(traced, event, data);
+        json_free(data);
+        memmove(received->data, received->data + length, received->length - length);
+        received->length -= length;
+        traced->heard_ms = clock_monotonic_ms();
+        traced->failures = 0;
+    }
+}
+
+static void fail(struct traced *traced, unsigned status)
+{
+    struct trace *trace = traced->trace;
+    struct client_answer answer = { .status = status };
+    struct json_error why;
+    if (json_parse(&answer.json, text_builder_view(&traced->received), &why) != 0) answer.json = NULL;
+    if (status == 200) fputs("perun trace: this coordinator is of an earlier version; use the perun of that version, or another --server\n", stderr);
+    else client_print_error(trace->client, &answer, NULL);
+    if (status == 503) fputs("perun trace: each pipeline takes a stream: name one of them\n", stderr);
+    json_free(answer.json);
+    trace->exit_code = EXIT_FAILED;
+    trace->is_over = true;
+}
+
+static void on_done(void *arg, const struct http_response *response)
+{
+    struct traced *traced = arg;
+    struct trace *trace = traced->trace;
+    size_t servers = trace->client->options->servers.count;
+    bool is_refused = response->error == 0 && (response->status != 200 || traced->failures > 0), is_last = traced->failures >= servers;
+    traced->stream = NULL;
+    traced->heard_ms = clock_monotonic_ms();
+    traced->server = (traced->server + 1) % servers;
+    if (trace->is_over || trace->is_other) return;
+    if (is_refused && response->status == 404) {
+        trace->is_other = true;
+    } else if (is_refused && (response->status == 200 ? traced->received.length > 0 : response->status != 503 || is_last)) {
+        fail(traced, response->status);
+    } else if (!is_refused && !traced->is_interrupted) {
+        say(traced, "the coordinator does not answer; trying %s", servers > 1 ? "the others" : "again");
+        trace->has_gap = traced->is_interrupted = true;
+    }
+}
+
+static void open_stream(struct traced *traced)
+{
+    OWNED(text_builder) path = { 0 };
+    const struct trace *trace = traced->trace;
+    client_append_pipeline(&path, trace->group, traced->name);
+    text_append_format(&path, "/trace?operator=%" PRIu64 "%s", trace->options->line, trace->options->fate == NULL ? "" : "&fate=");
+    if (trace->options->fate != NULL) client_append_segment(&path, trace->options->fate);
+    text_builder_clear(&traced->received);
+    traced->failures++;                                      /* until the first event */
+    traced->heard_ms = clock_monotonic_ms();
+    traced->stream = client_start(trace->client, traced->server, text_builder_cstr(&path), "",
+                                  (struct http_call){ .method = HTTP_GET, .timeout_ms = (uint32_t)(trace->client->options->timeout * 1000),
+                                                      .on_piece = on_piece, .on_done = on_done, .arg = traced });
+}
+
+/* Returns whether one of them ran at the end. */
+static bool close_streams(struct trace *trace)
+{
+    bool is_running = false;
+    print_lines(trace, true);
+    for (size_t i = 0; i < trace->pipelines_count; i++)
+        if (trace->pipelines[i].stream != NULL) http_client_cancel(trace->pipelines[i].stream);
     for (size_t i = 0; i < trace->pipelines_count; i++) {
-        free(trace->pipelines[i].name);
-        free(trace->pipelines[i].worker);
+        struct traced *traced = &trace->pipelines[i];
+        while (traced->stream != NULL) client_pause(trace->client, 1);
+        is_running |= traced->is_running;
+        text_builder_free(&traced->received);
+        free(traced->name);
+        free(traced->worker);
     }
     free(trace->pipelines);
     trace->pipelines = NULL;
     trace->pipelines_count = 0;
+    return is_running;
 }
 
-static void trace_free(struct trace *trace)
+static void follow(struct trace *trace)
 {
-    free_pipelines(trace);
-    MAP_EACH(entry, &trace->rules) {
-        struct rule *rule = entry->value;
-        free(rule->text);
-        free(rule->field);
-        free(rule);
+    while (!trace->is_over && !trace->is_other) {
+        uint64_t now_ms = clock_monotonic_ms();
+        for (struct traced *traced = trace->pipelines; traced < trace->pipelines + trace->pipelines_count; traced++)
+            if (traced->stream == NULL && now_ms >= traced->heard_ms + AGAIN_MS) open_stream(traced);
+        client_pause(trace->client, LOOK_MS);
+        for (struct traced *traced = trace->pipelines; traced < trace->pipelines + trace->pipelines_count; traced++)
+            if (traced->stream != NULL && traced->failures == 0 && now_ms > traced->heard_ms + SILENT_MS) http_client_cancel(traced->stream);
+        print_lines(trace, false);
+        trace->is_over |= trace->options->seconds > 0 && (double)(clock_monotonic_ms() - trace->began_ms) >= trace->options->seconds * 1000;
     }
-    map_free(&trace->rules);
-}
-
-static int follow(struct trace *trace, const char *pipeline)
-{
-    int exit_code = find_pipelines(trace, pipeline);
-    while (exit_code == EXIT_DONE && !is_over(trace)) {
-        for (size_t i = 0; i < trace->pipelines_count && exit_code == EXIT_DONE && !trace->is_other && !is_over(trace); i++)
-            exit_code = ask(trace, &trace->pipelines[i]);
-        if (exit_code == EXIT_DONE && !is_over(trace)) client_pause(trace->client, ASK_MS);
-        if (!trace->is_other) continue;
-        free_pipelines(trace);
-        trace->is_other = false;
-        exit_code = find_pipelines(trace, pipeline);
-    }
-    return exit_code;
 }
 
 static int work(struct client *client, char *const *arguments)
 {
     const struct trace_options *options = container_of(client->options, struct trace_options, client);
-    if (options->fate != NULL && count_unknown_fates(options->fate) > 0)
-        return command_usage("trace", "--fate takes passed, held, filtered, rejected, unrouted and failed, each once, with commas between them");
+    uint32_t fates;
+    bool is_running = false;
+    if (options->fate != NULL && !fate_parse_list(text_of(options->fate), &fates)) return command_usage("trace", "--fate takes " FATE_LIST);
     if (options->seconds < 0) return command_usage("trace", "--for takes seconds, not less than 0");
-    struct trace trace = { .client = client, .options = options, .group = arguments[0], .began_ms = clock_monotonic_ms() };
-    net_loop_on_signal(client->loop, on_signal, NULL);
-    int exit_code = follow(&trace, arguments[1]);
-    if (exit_code == EXIT_DONE || trace.shown > 0) print_sum(&trace);
-    trace_free(&trace);
-    return exit_code;
+    static struct trace trace;                               /* a signal may come as long as the loop lives */
+    trace = (struct trace){ .client = client, .options = options, .group = arguments[0], .began_ms = clock_monotonic_ms() };
+    net_loop_on_signal(client->loop, on_signal, &trace);
+    while (trace.exit_code == EXIT_DONE && !trace.is_over) {
+        trace.is_other = false;
+        trace.exit_code = find_pipelines(&trace, arguments[1]);
+        if (trace.exit_code == EXIT_DONE) follow(&trace);
+        is_running = close_streams(&trace);
+    }
+    if ((trace.exit_code == EXIT_DONE || trace.shown > 0) && !client_is_json_output(client)) print_sum(&trace, is_running);
+    trace_sum_free(&trace.sum);
+    text_builder_free(&trace.lines);
+    return trace.exit_code;
 }
 
 int cmd_trace(int argc, char **argv)

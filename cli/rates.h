@@ -24,4 +24,5 @@ struct rates {                               /* zeroed is empty */
 int rates_take(struct rates *rates, struct client *client);
 bool rates_are_known(const struct rates *rates);           /* after the second time */
 struct rate rates_of(const struct rates *rates, const char *name);
+static inline int rates_decimals(double rate) { return rate > 0 && rate < 9.95; }
 void rates_free(struct rates *rates);

@@ -52,6 +52,39 @@ size_t screen_fit(struct text text, size_t columns, size_t *used)
     return at;
 }
 
+void screen_make_harmless(struct text_builder *line)
+{
+    for (size_t i = 0; i < line->length; i++) {
+        unsigned char byte = (unsigned char)line->data[i];
+        bool is_c1 = byte == 0xc2 && i + 1 < line->length && (unsigned char)line->data[i + 1] < 0xa0;
+        if (byte < 0x20 || byte == 0x7f) line->data[i] = '?';
+        if (is_c1) line->data[i] = line->data[i + 1] = '?';
+    }
+}
+
+size_t screen_width(struct text text)
+{
+    size_t width;
+    (void)screen_fit(text, SIZE_MAX, &width);
+    return width;
+}
+
+void screen_append_cut(struct text_builder *out, struct text text, size_t columns)
+{
+    size_t used;
+    bool is_cut = screen_fit(text, columns, &used) < text.length && columns > 0;
+    text_append(out, text_slice(text.data, screen_fit(text, columns - is_cut, &used)));
+    if (is_cut) text_append_cstr(out, screen_has_symbols() ? "…" : ">");
+}
+
+void screen_append_coloured(struct text_builder *out, enum screen_colour colour, struct text text)
+{
+    const char *refusal = getenv("NO_COLOR"), *terminal = getenv("TERM");
+    bool is_wanted = (refusal == NULL || refusal[0] == '\0') && (terminal == NULL || strcmp(terminal, "dumb") != 0);
+    if (colour != SCREEN_PLAIN && is_wanted && isatty(STDOUT_FILENO)) text_append_format(out, "\x1b[%dm%.*s\x1b[0m", (int)colour, TEXT_ARGS(text));
+    else text_append(out, text);
+}
+
 /* Where its last column begins: behind two blanks. */
 static size_t last_column(struct text line)
 {

@@ -12,6 +12,14 @@
 void screen_size(size_t *rows, size_t *columns);
 /* The bytes of `text` that fit into so many columns; *used of them are taken. Letters of some scripts take two, others none. */
 size_t screen_fit(struct text text, size_t columns, size_t *used);
+size_t screen_width(struct text text);
+/* As much as fits, with a mark at the end if that is not all. */
+void screen_append_cut(struct text_builder *out, struct text text, size_t columns);
+/* What devices send may hold anything; a terminal must not obey it. */
+void screen_make_harmless(struct text_builder *line);
+enum screen_colour { SCREEN_PLAIN, SCREEN_RED = 31, SCREEN_GREEN, SCREEN_YELLOW, SCREEN_BLUE };
+/* Coloured only if standard output is a terminal, and NO_COLOR is not set. */
+void screen_append_coloured(struct text_builder *out, enum screen_colour colour, struct text text);
 /* Whether the locale lets more than ASCII be shown. */
 bool screen_has_symbols(void);
 /* To `out`; on a terminal lines that are too long go on below their last column. */

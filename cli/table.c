@@ -35,9 +35,7 @@ void table_cell(struct table *table, const char *format, ...)
 
 static size_t cell_width(const char *cell)
 {
-    size_t width;
-    (void)screen_fit(text_of(cell), SIZE_MAX, &width);
-    return width;
+    return screen_width(text_of(cell));
 }
 
 size_t table_rows(const struct table *table)

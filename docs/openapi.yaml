@@ -30,10 +30,10 @@ parameters:
   consistency: {schema: {const: strong}, description: "the leader answers, after it has confirmed that it leads"}
   counters: {schema: boolean, description: also what pipelines have counted, each second}
   ended: {schema: boolean, description: "the rest of `epoch`, which has ended here"}
-  ended_on: {schema: string, description: "`worker_id` of the last answer: the rest of `epoch`, which has ended there"}
   epoch: {schema: Count, description: "`epoch` of the last answer"}
+  fate: {schema: {pattern: "^(out|no|skip|held|rejected|failed)(,(out|no|skip|held|rejected|failed))*$"}, description: only inputs of these fates}
   file: {schema: string, description: name of a file of the dashboard}
-  for: {schema: Count, description: epoch of the worker that asks}
+  for: {schema: Count, description: "of a trace: seconds until it ends; else the epoch of the worker that asks"}
   force: {schema: boolean, description: "now, whatever it costs"}
   from: {schema: Count, description: byte to go on with}
   group: {schema: string, description: name or id of a pipeline group}
@@ -44,7 +44,10 @@ parameters:
   name: {schema: string, description: name of a connector}
   node_id: {schema: {type: integer, minimum: 1}, description: number of a coordinator}
   offset: {schema: Count, description: entries to leave out before}
+  operator: {schema: Count, description: only inputs that end or wait in this line of the program}
+  payload: {schema: boolean, description: "with payloads and values; default: if the role is operator or more"}
   pipeline: {schema: string, description: "name of an instance: px, or px#0 if it has replicas"}
+  rate: {schema: Count, description: at most so many inputs a second are shown}
   since: {schema: Count, description: index of the last event that is known}
   status: {schema: {enum: worker_status}, description: only workers of this status}
   subject: {schema: string, description: "only events about this; about a group: also about its pipelines"}
@@ -155,8 +158,8 @@ coordinator:
   pipeline_get: {summary: "A pipeline, and what its operators remember", answers: {200: Pipeline}, errors: [group_not_found, pipeline_not_found]}
   pipeline_trace:
     summary: What becomes of the inputs of a pipeline, and why
-    answers: {200: Trace}
-    errors: [group_not_found, pipeline_not_found, worker_not_found, routing_failed]
+    answers: {200: text/event-stream}
+    errors: [group_not_found, pipeline_not_found]
   pipeline_checkpoint:
     summary: What a pipeline remembers now
     answers: {200: Checkpoint}
@@ -554,14 +557,15 @@ schemas:
   Trace:
     properties:
       {worker_id: string, epoch: integer, count: integer, events_in: integer, events_passed: integer, events_filtered: integer, events_rejected: integer,
-       events_failed: integer, inputs: {items: TracedInput}}
+       events_failed: integer, fates: {additionalProperties: Count}, inputs: {items: TracedInput}}
   Trial: {properties: {valid: boolean, diagnostics: {items: Diagnostic}, results: {items: TriedEvent}, left_out: Count}}
   TriedEvent:
     properties:
       message: Count
-      fate: {enum: [passed, held, filtered, rejected, unrouted, failed]}
-      why: [string, "null"]
-      reasons: {items: {properties: {stream: string, line: integer, text: string, rule: string, field: string, value: number}, optional: [field, value]}}
+      fate: {enum: [out, "no", skip, held, rejected, failed]}
+      operator: [integer, "null"]
+      text: string
+      reasons: {items: {properties: {stream: string, line: integer, fate: string, text: string, rule: string, field: string, value: number}, optional: [field, value]}}
       outputs: {items: string}
       payloads: {items: string}
   TracedInput:
@@ -570,7 +574,8 @@ schemas:
       topic: string
       payload: string
       truncated: boolean
-      fate: [{enum: [passed, held, filtered, rejected, unrouted, failed]}, "null"]
-      why: [string, "null"]
-      reasons: {items: {properties: {stream: string, line: integer, text: string, rule: string, field: string, value: number}, optional: [field, value]}}
+      fate: [{enum: [out, "no", skip, held, rejected, failed]}, "null"]
+      operator: [integer, "null"]
+      text: string
+      reasons: {items: {properties: {stream: string, line: integer, fate: string, text: string, rule: string, field: string, value: number}, optional: [field, value]}}
       outputs: {items: string}

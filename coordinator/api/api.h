@@ -33,7 +33,8 @@ struct api {
     struct list requests;
     struct list waiting;
     struct list streams;               /* of /events/stream */
-    uint32_t streams_count;
+    uint32_t streams_count;            /* with traces */
+    uint64_t streams_stopped;          /* how often all were told to end: traces look here */
     struct reconciliation reconciled;  /* the last one */
     bool has_reconciled;
     bool is_stranger_said;             /* a coordinator that this group does not know counts this one as a member */

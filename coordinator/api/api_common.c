@@ -77,6 +77,15 @@ struct group *api_group(struct request *req)
     return group;
 }
 
+const struct instance *api_instance(struct request *req)
+{
+    const struct group *group = api_group(req);
+    if (group == NULL) return NULL;
+    const struct instance *instance = group_instance(group, req->args[1]);
+    if (instance == NULL) request_fail(req, 404, "pipeline_not_found", "There is no pipeline '%s' in '%s'", req->args[1], group->name);
+    return instance;
+}
+
 struct worker *api_worker(struct request *req)
 {
     struct worker *worker = control_worker(backend_control(req->backend), req->args[0]);

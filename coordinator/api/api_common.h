@@ -21,8 +21,14 @@ void api_respond_page(struct request *req, const char *key, void *const *items, 
 /* "pipelines": what each counts, if that has changed since this revision of the telemetry. */
 void api_put_metrics(struct json_writer *w, const struct backend *backend, uint64_t since);
 
+#define API_STREAM_UNSENT_BYTES_MAX (1u << 20)     /* a slower reader is closed */
+/* Server-sent events follow, and who frees req counts api->streams_count down. False: req is answered. */
+bool api_stream_begin(struct request *req);
+void api_stream_end(struct request *req);          /* frees it */
+
 /* The object named in the path, or req is answered with 404. */
 struct group *api_group(struct request *req);
+const struct instance *api_instance(struct request *req);
 struct worker *api_worker(struct request *req);
 void api_respond_group(struct request *req, unsigned status, const struct group *group);
 /* if-match against the group's version; false: req is answered (400, 412). NULL group: nothing is there. */

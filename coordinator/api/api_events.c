@@ -4,7 +4,6 @@
 #include "common/base/mem.h"
 #include "coordinator/api/api_common.h"
 
-#define STREAM_UNSENT_BYTES_MAX (1u << 20)     /* a slower reader is closed and resumes by id */
 #define STREAM_COMMENT_MS 15000u
 #define STREAM_COUNTERS_MS 1000u
 
@@ -124,15 +123,32 @@ static void stream_free(void *state)
     list_remove(&stream->node);
 }
 
-static void stream_end(struct stream *stream)
+bool api_stream_begin(struct request *req)
 {
-    struct http_request *http = stream->req->http;
-    stream->req->http = NULL;
+    if (req->method == HTTP_HEAD) {
+        request_respond_as(req, 200, "text/event-stream", TEXT(""));
+        return false;
+    }
+    if (req->api->streams_count >= LIMIT_STREAMS_MAX) {
+        request_fail(req, 503, "overloaded", "Too many streams are open");
+        return false;
+    }
+    req->api->streams_count++;
+    request_header(req, "cache-control", "no-store");
+    request_add_common_headers(req);
+    http_stream_begin(req->http, req->headers.items, req->headers.count, "text/event-stream");
+    return true;
+}
+
+void api_stream_end(struct request *req)
+{
+    struct http_request *http = req->http;
+    req->http = NULL;
     if (http != NULL) {
         http_request_set_user(http, NULL);
         http_stream_close(http);
     }
-    request_free(stream->req);
+    request_free(req);
 }
 
 static void on_stream_gone(struct request *req)
@@ -154,7 +170,7 @@ static void stream_send(struct stream *stream, const struct control *control)
     }
     stream->sent_index = last_index(control);
     if (piece.length > 0) http_stream_send(stream->req->http, text_builder_view(&piece));
-    if (http_stream_unsent_bytes(stream->req->http) > STREAM_UNSENT_BYTES_MAX) stream_end(stream);
+    if (http_stream_unsent_bytes(stream->req->http) > API_STREAM_UNSENT_BYTES_MAX) api_stream_end(stream->req);
 }
 
 void api_events_stream_wake(struct api *api)
@@ -168,7 +184,8 @@ void api_events_stream_wake(struct api *api)
 
 void api_events_stream_stop(struct api *api)
 {
-    LIST_EACH(node, &api->streams) stream_end(container_of(node, struct stream, node));
+    api->streams_stopped++;
+    LIST_EACH(node, &api->streams) api_stream_end(container_of(node, struct stream, node)->req);
 }
 
 static void on_comment(void *arg)
@@ -192,7 +209,7 @@ static void on_counters(void *arg)
     text_append_cstr(&piece, "\n\n");
     stream->sent_revision = backend->telemetry->revision;
     http_stream_send(stream->req->http, text_builder_view(&piece));
-    if (http_stream_unsent_bytes(stream->req->http) > STREAM_UNSENT_BYTES_MAX) stream_end(stream);
+    if (http_stream_unsent_bytes(stream->req->http) > API_STREAM_UNSENT_BYTES_MAX) api_stream_end(stream->req);
 }
 
 void api_events_stream(struct request *req)
@@ -205,24 +222,13 @@ void api_events_stream(struct request *req)
         request_fail(req, 400, "invalid_parameter", "last-event-id must be an index");
         return;
     }
-    if (req->method == HTTP_HEAD) {
-        request_respond_as(req, 200, "text/event-stream", TEXT(""));
-        return;
-    }
-    if (req->api->streams_count >= LIMIT_STREAMS_MAX) {
-        request_fail(req, 503, "overloaded", "Too many streams are open");
-        return;
-    }
+    if (!api_stream_begin(req)) return;
     struct stream *stream = request_state(req, sizeof *stream);
     stream->req = req;
     stream->sent_index = since;
-    req->api->streams_count++;
     list_append(&req->api->streams, &stream->node);
     req->free_state = stream_free;
     req->on_gone = on_stream_gone;
-    request_header(req, "cache-control", "no-store");
-    request_add_common_headers(req);
-    http_stream_begin(req->http, req->headers.items, req->headers.count, "text/event-stream");
     stream->comment = net_timer_start(req->backend->loop, STREAM_COMMENT_MS, STREAM_COMMENT_MS, on_comment, stream);
     if (has_counters) stream->counters = net_timer_start(req->backend->loop, 1, STREAM_COUNTERS_MS, on_counters, stream);
     stream_send(stream, backend_control(req->backend));

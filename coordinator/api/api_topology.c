@@ -1,6 +1,4 @@
 /* Who runs what, and moving it by hand. */
-#include <inttypes.h>
-
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "coordinator/api/api_common.h"
@@ -14,20 +12,10 @@ void api_topology(struct request *req)
 }
 
 /* ---- one pipeline: its placement, and what only the worker that runs it knows: what its operators let by and remember ---- */
-/* NULL: req is answered. */
-static const struct instance *instance_of_path(struct request *req)
-{
-    const struct group *group = api_group(req);
-    if (group == NULL) return NULL;
-    const struct instance *instance = group_instance(group, req->args[1]);
-    if (instance == NULL) request_fail(req, 404, "pipeline_not_found", "There is no pipeline '%s' in '%s'", req->args[1], group->name);
-    return instance;
-}
-
 /* `numbers`: the worker's answer; NULL: it did not give one. */
 static void respond_pipeline(struct request *req, const struct json *numbers)
 {
-    const struct instance *instance = instance_of_path(req);
+    const struct instance *instance = api_instance(req);
     if (instance == NULL) return;
     struct json_writer *w = request_json(req);
     json_begin_object(w);
@@ -53,7 +41,7 @@ static void on_numbers(void *arg, const struct http_response *response)
 
 void api_pipeline_get(struct request *req)
 {
-    const struct instance *instance = instance_of_path(req);
+    const struct instance *instance = api_instance(req);
     if (instance == NULL) return;
     const struct worker *worker = inject_runner(instance);
     if (worker == NULL) respond_pipeline(req, NULL);
@@ -72,7 +60,7 @@ static void on_worker_answer(void *arg, const struct http_response *response)
 
 static void ask_worker(struct request *req, const char *verb, struct text body)
 {
-    const struct instance *instance = instance_of_path(req);
+    const struct instance *instance = api_instance(req);
     if (instance == NULL) return;
     const struct worker *worker = inject_runner(instance);
     if (worker == NULL) request_fail(req, 502, "routing_failed", "Pipeline '%s' does not run now", req->args[1]);
@@ -82,34 +70,6 @@ static void ask_worker(struct request *req, const char *verb, struct text body)
 void api_pipeline_checkpoint(struct request *req)
 {
     ask_worker(req, "checkpoint", TEXT("{}"));
-}
-
-static void on_rest(void *arg, const struct http_response *response)
-{
-    if (response->error == 0 && response->status == 404) request_fail(arg, 404, "pipeline_not_found", "No trace of this epoch has ended on that worker");
-    else on_worker_answer(arg, response);
-}
-
-/* What it explained between the last question and the move. */
-static void ask_former_worker(struct request *req, struct text worker_id, struct text_builder *verb)
-{
-    const struct instance *instance = instance_of_path(req);
-    if (instance == NULL) return;
-    const struct worker *worker = map_get(&backend_control(req->backend)->workers, worker_id);
-    text_append_cstr(verb, "&ended=true");
-    if (worker == NULL || worker->address == NULL || worker_is_lost(worker)) request_fail(req, 404, "worker_not_found", "ended_on names no worker that lives");
-    else inject_call(req, worker, instance->pipeline_id, text_builder_cstr(verb), TEXT(""), on_rest, req);
-}
-
-void api_pipeline_trace(struct request *req)
-{
-    uint64_t epoch = 0, after = 0;
-    struct text former;
-    OWNED(text_builder) verb = { 0 };
-    if (!api_query_u64(req, "epoch", UINT64_MAX, &epoch) || !api_query_u64(req, "after", UINT64_MAX, &after)) return;
-    text_append_format(&verb, "trace?epoch=%" PRIu64 "&after=%" PRIu64, epoch, after);
-    if (http_request_query(req->received, "ended_on", &former)) ask_former_worker(req, former, &verb);
-    else ask_worker(req, text_builder_cstr(&verb), TEXT(""));
 }
 
 /* ---- migrations ---- */
@@ -229,14 +189,14 @@ static void on_released(struct request *req, uint64_t index, int result)
         request_fail_refused(req, result);
         return;
     }
-    const struct instance *instance = instance_of_path(req);
+    const struct instance *instance = api_instance(req);
     if (instance != NULL) respond_released(req, instance);
 }
 
 /* Out of quarantine; what is not in it is shown as it is. */
 void api_release(struct request *req)
 {
-    const struct instance *instance = instance_of_path(req);
+    const struct instance *instance = api_instance(req);
     if (instance == NULL) return;
     if (instance->status != INSTANCE_QUARANTINED) {
         respond_released(req, instance);
@@ -255,7 +215,7 @@ void api_migrate(struct request *req)
         return;
     }
     if (!api_body_text(req, "target_worker_id", &target_id)) return;
-    const struct instance *instance = instance_of_path(req);
+    const struct instance *instance = api_instance(req);
     if (instance == NULL) return;
     const struct worker *target = control_worker(backend_control(req->backend), target_id.data);
     if (target == NULL) {

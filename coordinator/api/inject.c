@@ -1,5 +1,6 @@
 #include "coordinator/api/inject.h"
 
+#include "common/base/mem.h"
 #include "common/base/partition.h"
 #include "coordinator/api/api.h"
 
@@ -48,7 +49,7 @@ const struct worker *inject_runner(const struct instance *instance)
 }
 
 struct called {
-    const char *worker_id;
+    char *worker_id;
     http_done_fn done;
     void *arg;
 };
@@ -58,10 +59,12 @@ struct called {
 static void on_answer(void *arg, const struct http_response *response)
 {
     static const struct http_response other = { .error = ERR_PROTOCOL, .refusal = "what answers at the worker's address is not that worker" };
-    const struct called *called = arg;
+    struct called *called = arg;
     const char *node = http_response_header(response, "x-perun-node");
     bool is_worker = node != NULL && strcmp(node, called->worker_id) == 0;
     called->done(called->arg, response->error != 0 || is_worker ? response : &other);
+    free(called->worker_id);
+    free(called);
 }
 
 const char *inject_error(const struct http_response *response)
@@ -69,20 +72,20 @@ const char *inject_error(const struct http_response *response)
     return response->refusal != NULL ? response->refusal : err_text(response->error);
 }
 
-void inject_call(struct request *req, const struct worker *worker, const char *pipeline_id, const char *verb, struct text body,
-                 http_done_fn done, void *arg)
+struct http_client_request *inject_call(struct request *req, const struct worker *worker, const char *pipeline_id, const char *verb, struct text body,
+                                        http_done_fn done, void *arg)
 {
     OWNED(text_builder) url = { 0 };
     struct text address = text_of(worker->address);
     while (address.length > 0 && address.data[address.length - 1] == '/') address.length--;
     text_append_format(&url, "%.*s/api/v1/pipelines/%s/%s", TEXT_ARGS(address), pipeline_id, verb);
-    struct called *called = arena_alloc(&req->arena, sizeof *called);
-    *called = (struct called){ .worker_id = request_copy(req, worker->id), .done = done, .arg = arg };
+    struct called *called = mem_zalloc(sizeof *called);          /* not of req: a trace calls for hours */
+    *called = (struct called){ .worker_id = mem_strdup(worker->id), .done = done, .arg = arg };
     uint64_t left_ms = request_left_ms(req) + 1;
     if (body.length == 0 && left_ms > LOOK_MS_MAX) left_ms = LOOK_MS_MAX;
     struct http_header headers[] = { { "x-request-id", req->request_id }, { "x-api-key", worker->api_key } };
     struct http_call call = { .method = body.length == 0 ? HTTP_GET : HTTP_POST, .url = text_builder_cstr(&url), .headers = headers,
                               .headers_count = worker->api_key == NULL ? 1 : 2, .content_type = body.length == 0 ? NULL : API_JSON, .body = body,
                               .timeout_ms = (uint32_t)left_ms, .on_done = on_answer, .arg = called };
-    (void)http_client_start(req->backend->loop, &call);
+    return http_client_start(req->backend->loop, &call);
 }

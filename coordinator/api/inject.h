@@ -16,5 +16,5 @@ const struct worker *inject_runner(const struct instance *instance);
 const char *inject_error(const struct http_response *response);
 /* POST, or without a body GET, {address}/api/v1/pipelines/{pipeline_id}/{verb} with the worker's own key. An answer of anybody
  * else is an error with a `refusal`. */
-void inject_call(struct request *req, const struct worker *worker, const char *pipeline_id, const char *verb, struct text body,
-                 http_done_fn done, void *arg);
+struct http_client_request *inject_call(struct request *req, const struct worker *worker, const char *pipeline_id, const char *verb, struct text body,
+                                        http_done_fn done, void *arg);

@@ -26,11 +26,10 @@ def test_both_roles_serve_the_description_of_their_api(cluster):
 def test_what_a_pipeline_remembers_and_does(cluster):
     api = cluster.api()
     assert api.post("pipeline-groups", spec("grp")).json["status"] == "running"
-    for _ in range(2):                   # the first call begins it
-        trace = api.get("pipelines/grp/px/trace").json
-        assert trace["worker_id"] == "w1" and trace["inputs"] == []
     pipeline_id = api.get("pipelines/grp/px").json["pipeline_id"]
-    assert cluster.workers[0].api.get(f"{pipeline_id}/trace").json["epoch"] == trace["epoch"]
+    trace = cluster.workers[0].api.get(f"{pipeline_id}/trace").json
+    assert trace["worker_id"] == "w1" and trace["inputs"] == []
+    assert api.get("pipelines/grp/px/trace?for=1").body.endswith(b'event: end\ndata: {"why":"time"}\n\n')
     assert api.post("pipelines/grp/px/checkpoint").json["pipeline_id"] == pipeline_id
 
 

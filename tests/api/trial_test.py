@@ -29,11 +29,11 @@ def test_events_end_in_the_new_program_and_in_the_present_one(api):
     answer = api.post("trial", {"source": PROGRAM.format(limit=60), "against": "tried/hot", "events": events})
     assert answer.status == 200, answer
     after, before = answer.json["after"], answer.json["before"]
-    assert [r["fate"] for r in after["results"]] == ["filtered", "filtered", "passed", "unrouted", "rejected"]
-    assert [r["fate"] for r in before["results"]] == ["filtered", "passed", "passed", "unrouted", "rejected"]
-    assert after["results"][1]["reasons"][0]["text"] == "t > 60 is false (t = 55)"
+    assert [r["fate"] for r in after["results"]] == ["no", "no", "out", "skip", "rejected"]
+    assert [r["fate"] for r in before["results"]] == ["no", "out", "out", "skip", "rejected"]
+    assert (after["results"][1]["text"], after["results"][1]["operator"]) == ("t > 60 is false (t = 55)", 1)
     assert (after["results"][2]["outputs"], json.loads(after["results"][2]["payloads"][0])["t"]) == (["out"], 70)
-    assert after["results"][3]["why"] == "the program has no source with this topic"
+    assert after["results"][3]["text"] == "the program has no source with this topic"
     assert [r["message"] for r in after["results"]] == [0, 1, 2, 3, 4] and after["left_out"] == 0
     assert api.get("pipeline-groups").json["total"] == 1
 

@@ -9,7 +9,7 @@ A script is a VPL program. Its comments are the test:
     # input: >in/a {"x":1}        one line of events, as simulate reads it
     # expect: topic payload       an output the input before it caused, in order; "-" for terminal streams
     # line: print S: 1            a log line it caused, in order with the outputs
-    # fate: rejected too_deep     what became of it (passed, filtered, rejected, unrouted, failed)
+    # fate: rejected: too large   what became of it, as -v begins to say it (out, no, not taken, held, rejected, failed)
     # fails: E030 3:12            instead of inputs: `perun check` finds this code at this line and column
     # fails: E030 3:12 mean `Mq`  the same, and these words stand in its message or hint
     # warns: W031 3:12            the same without refusing the program
@@ -132,7 +132,7 @@ def simulate(perun, path, cases, way):
         if match and int(match.group(1)) <= len(cases):
             lines, fates = caused[int(match.group(1)) - 1]
             lines += current
-            fates.append(match.group(2).split(": ")[0].replace("held", "passed"))      # as counters have it; behind it stands why
+            fates.append(match.group(2))
             current = []
         elif text.startswith("Events processed: "):
             break
@@ -151,7 +151,7 @@ def check_cases(perun, script, way):
     for case, (lines, fates) in zip(script.cases, caused):
         if lines != case.wanted:
             failures.append("%s:%d:%s %s\n  expected %s\n  got      %s" % (script.name, case.number, way, show([case.line]), show(case.wanted), show(lines)))
-        elif case.fate is not None and case.fate not in fates:
+        elif case.fate is not None and not any(re.match(re.escape(case.fate) + r"($|[:; ])", fate) for fate in fates):
             failures.append("%s:%d:%s %s\n  expected %s\n  got      %s" % (script.name, case.number, way, show([case.line]), case.fate, fates))
         else:
             passed += max(1, len(case.wanted)) + (case.fate is not None)

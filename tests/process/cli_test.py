@@ -105,13 +105,13 @@ def test_why_asks_a_running_pipeline_and_changes_nothing(single):
     for _ in range(2):
         done = perun(single, "why", "why", "p", "-", stdin=asked)
         assert done.returncode == 0 and [line for line in done.stderr.splitlines() if line.startswith("event ")] == [
-            "event 1: filtered: Fives: seq > 2 is false (seq = 1)", "event 2: filtered: Fives: sum > 30 is false (sum = 25)"], done
+            "event 1: no: seq > 2 is false (seq = 1)", "event 2: no: sum > 30 is false (sum = 25)"], done
     done = perun(single, "why", "why", "p", "-", stdin=asked.replace('"seq":7', '"seq":17'))
     assert json.loads(done.stdout.strip().split("\t")[-1])["sum"] == 35 and taken() == 7, done
     spread = json.dumps({"event_type": "SensorReading", "seq": 1}, indent=2)                        # as a tool or an editor writes an event
     for end in ("", "\n"):
         done = perun(single, "why", "why", "p", "-", stdin=spread + end)
-        assert (done.returncode, done.stdout, done.stderr) == (0, "", "event 1: filtered: Fives: seq > 2 is false (seq = 1)\n"), done
+        assert (done.returncode, done.stdout, done.stderr) == (0, "", "event 1: no: seq > 2 is false (seq = 1)\n"), done
     assert perun(single, "why", "why", "p", "-", "-o", "json", stdin=spread).returncode == 2
     assert perun(single, "why", "why", "nobody", "-", stdin="").returncode == 1
     assert perun(single, "delete", "group", "why").returncode == 0
@@ -392,9 +392,9 @@ def test_top_shows_rates_finds_and_holds_in_a_narrow_window(single):
     os.write(ours, b"p\x1b[B")                                         # the only one that is shown
     read_until(ours, b"filters/p1 <")
     os.write(ours, b"\r")
-    assert b"passed" in read_after_top(ours, b"passed")                # perun trace has taken over
+    assert b"sums up" in read_after_top(ours, b"sums up")              # perun trace has taken over
     top.send_signal(signal.SIGINT)
-    assert b"passed" in read_until(ours, b"passed") and top.wait(20) == 0
+    assert b" shown" in read_until(ours, b" shown") and top.wait(20) == 0
     os.close(ours)
     source.close()
 

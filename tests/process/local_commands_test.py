@@ -202,12 +202,12 @@ def test_a_line_without_end_is_one_rejected_event_and_the_next_is_read(tmp_path)
 
 
 def test_bytes_that_are_no_text_are_rejected_one_by_one(tmp_path):
-    bad = [(b'{"type":"E","x":"\0"}', "malformed_json"), (b"\0", "malformed_json"), (b'{"type":"E","x":"\xff"}', "invalid_utf8"), (b"[2]", "not_an_object"),
-           (b'{"x":' + b"[" * 64 + b"]" * 64 + b"}", "too_deep"), (b"{", "malformed_json")]
+    bad = [(b'{"type":"E","x":"\0"}', "no JSON at byte 18"), (b"\0", "no JSON at byte 1"), (b'{"type":"E","x":"\xff"}', "no UTF-8"), (b"[2]", "not an object"),
+           (b'{"x":' + b"[" * 64 + b"]" * 64 + b"}", "nested too deep"), (b"{", "no JSON at byte 2")]
     done = simulate(tmp_path, b"".join(line + b"\n" + event(2) for line, _ in bad), "-v")
     assert done.returncode == 0 and done.stdout == event(2) * len(bad), done
     fates = [line.split(": ", 1)[1] for line in done.stderr.decode().split("\n") if line.startswith("event ")]
-    assert fates[::2] == [f"rejected {reason}" for _, reason in bad] and set(fates[1::2]) == {"passed"}
+    assert fates[::2] == [f"rejected: {reason}" for _, reason in bad] and set(fates[1::2]) == {"out: S"}
     assert summary(done)["rejected"] == len(bad)
 
 
@@ -237,8 +237,8 @@ def test_topics_and_fates_are_shown_on_demand(tmp_path):
     assert done.returncode == 0, done
     assert done.stdout == b"out\t" + event(1) + b"out\t" + event(2) + b"dead\toops\n"
     quiet = simulate(tmp_path, b">in " + event(1) + b">no " + event(3) + b">in oops\n>no {}\n", program=program)
-    assert quiet.stderr.startswith(b"rejected: 1, first event 3: malformed_json (-v tells of each)\nunrouted: 2, first event 2: the program has no source with this topic (-v tells of each)\n"), quiet
-    assert b"program: 1 streams\nevent 1: passed\nevent 2: passed\nevent 3: unrouted: the program has no source with this topic\nevent 4: rejected malformed_json\n" in done.stderr
+    assert quiet.stderr.startswith(b"rejected: 1, first event 3: no JSON at byte 1; sent to dead (-v tells of each)\nnot taken: 2, first event 2: the program has no source with this topic (-v tells of each)\n"), quiet
+    assert b"program: 1 streams\nevent 1: out: out\nevent 2: out: out\nevent 3: not taken: the program has no source with this topic\nevent 4: rejected: no JSON at byte 1; sent to dead\n" in done.stderr
 
 
 def test_who_goes_on_from_the_state_forgets_the_same_for_want_of_memory(tmp_path):
@@ -702,17 +702,17 @@ stream Once = Oven.limit(1)
     events = b'Oven { celsius: 72 }\nOven { celsius: 85, state: "off", id: 4 }\nOven { celsius: 85, hall: { nr: "' + b"x" * 99 + b'" } }\nOther {}\n'
     done = simulate(tmp_path, events, "--why", program=program)
     assert [line for line in done.stderr.decode().splitlines() if line.startswith("event ")] == [
-        "event 1: passed: Hot: celsius > 80 is false (celsius = 72); Mean: goes into `window`",
-        'event 2: filtered: Hot: (state != "off" or id == 3) is false (state = "off", id = 4); Mean: c > 90 is false (c = 78.5); '
+        "event 1: out: Once; Hot: celsius > 80 is false (celsius = 72); Mean: window waits for more",
+        'event 2: no: Hot: (state != "off" or id == 3) is false (state = "off", id = 4); Mean: c > 90 is false (c = 78.5); '
         "Once: kept back by `limit`",
-        'event 3: held: Hot: hall.nr is null is false (hall.nr = "' + "x" * 59 + "...); Mean: goes into `window`; Once: kept back by `limit`",
-        "event 4: unrouted: no stream takes its type from this topic"]
+        'event 3: held: Hot: hall.nr is null is false (hall.nr = "' + "x" * 59 + "...); Mean: window waits for more; Once: kept back by `limit`",
+        "event 4: not taken: its type is Other, no stream names it"]
     assert done.stdout == simulate(tmp_path, events, program=program).stdout
 
 
 @pytest.mark.parametrize("program, events, reasons", [
     ("merge(Oven.where(on and c > 80), Oven.where(c < 5), Press.where(bar > 9))", "Oven { on: true, c: 72 }",
-     "c > 80 is false (c = 72); S: c < 5 is false (c = 72)"),
+     "S: c > 80 is false (c = 72); S: c < 5 is false (c = 72)"),
     ("Oven.where(c > prev(c) + 5 and c > 0)", "Oven { c: 70 }\nOven { c: 72 }", "c > prev(c) + 5 is false (c = 72, prev(c) = 70)"),
     ("Oven.where(prev(c, 2) == 1 or prev(c, 2) == 2)", "Oven { c: 70 }", "prev(c, 2) == 1 or prev(c, 2) == 2 is false (prev(c, 2) = null)"),
     ("Oven.lookup(Limit, id).where(c > Limit.most)", "Limit { id: 1, most: 80 }\nOven { id: 1, c: 72 }", "c > Limit.most is false (c = 72, Limit.most = 80)"),
@@ -720,7 +720,7 @@ stream Once = Oven.limit(1)
 ], ids=["merge", "prev", "no-prev", "lookup", "row"])
 def test_a_reason_shows_all_that_its_condition_read(tmp_path, program, events, reasons):
     done = simulate(tmp_path, events.encode() + b"\n", "--why", program=f"stream S = {program}\n")
-    assert [line for line in done.stderr.decode().splitlines() if line.startswith("event ")][-1].split(": ", 1)[1] == f"filtered: S: {reasons}", done
+    assert [line for line in done.stderr.decode().splitlines() if line.startswith("event ")][-1].split(": ", 1)[1] == f"no: {reasons}", done
 
 
 # ---- test ------------------------------------------------------------------------------------------------------------------------------

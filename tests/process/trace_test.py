@@ -1,16 +1,21 @@
 """perun trace: what it says of live inputs is what `perun simulate --why` says of the same ones, wherever the pipeline runs meanwhile."""
+import fcntl
 import json
+import os
+import pty
 import re
-import signal
+import struct
 import subprocess
+import termios
 import time
+import urllib.request
 
 import pytest
 
 from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
-from tests.process.cli_test import perun
+from tests.process.cli_test import perun, read_until
 from tests.process.state_test import deploy, place
 
 PROGRAM = """stream Hot = Reading.from(mq, topic: "in/+")
@@ -21,7 +26,8 @@ stream Jumps = Reading.from(mq, topic: "in/+").where(prev(celsius) == null or ce
 """
 FILTER = PROGRAM.split("stream Sums")[0]
 INPUTS = ['{"celsius":81,"ok":true}', '{"celsius":72}', "no JSON", '{"event_type":"Other"}', '{"celsius":95,"ok":false}', '{"celsius":82,"ok":true}', '["list"]', "{}"]
-FATE = re.compile(r"event \d+: (\w+)(?: (\w+))?(?:: (.*))?")
+FATE = re.compile(r"event \d+: (.*)")
+OPENING = r"g/p runs on (w\d), version 1, 0 inputs a second\. Ctrl-C sums up\."
 
 
 class Tracing:
@@ -40,6 +46,10 @@ class Tracing:
 
     def lines(self, count):
         return [self.child.stdout.readline().rstrip("\n") for _ in range(count)]
+
+    def events(self, kind, count):
+        """Of -o json; others are passed over."""
+        return [json.loads(self.line_with(f'{{"event":"{kind}"')) for _ in range(count)]
 
     def line_with(self, *parts):
         line = ""
@@ -63,11 +73,11 @@ def publish(source, payloads):
 
 
 def simulated(folder, program, payloads):
-    """(fate, why, reasons) of each input."""
+    """What is said of each input."""
     (folder / "p.vpl").write_text('connector mq = mqtt(host: "127.0.0.1")\n' + program)
     (folder / "events").write_text("".join(f">in/1 {payload}\n" for payload in payloads))
     done = subprocess.run([binary(), "simulate", "--why", "--end", "drop", "-p", folder / "p.vpl", "-e", folder / "events"], capture_output=True, text=True, check=True)
-    return [FATE.match(line).groups(default="") for line in done.stderr.splitlines() if FATE.match(line)]
+    return [FATE.match(line)[1] for line in done.stderr.splitlines() if FATE.match(line)]
 
 
 @pytest.mark.parametrize("program", [FILTER, PROGRAM], ids=["filter", "memory"])
@@ -76,47 +86,103 @@ def test_live_inputs_end_as_simulated_ones_do(tmp_path, program):
         deploy(cluster, program)
         source = Source(cluster.broker.port, [])
         with Tracing(cluster, "g", "p", "-o", "json") as trace:
-            assert "g/p runs on w1" in trace.child.stderr.readline()
+            assert trace.events("running", 1) == [{"event": "running", "group": "g", "pipeline": "p", "worker_id": "w1", "epoch": 1, "version": 1}]
             publish(source, INPUTS)
-            said = [json.loads(line) for line in trace.lines(len(INPUTS))]
+            said = trace.events("input", len(INPUTS))
             trace.end()
         source.close()
-        assert [(s["pipeline"], s["worker_id"], s["input"]["topic"], s["input"]["payload"]) for s in said] == [("p", "w1", "in/1", i) for i in INPUTS]
-        wanted = simulated(tmp_path, program, INPUTS)
-        seen = [(s["input"]["fate"], s["input"]["why"] or "", "; ".join(f"{r['stream']}: {r['text']}" for r in s["input"]["reasons"])) for s in said]
-        assert [(fate, "", why) if fate == "unrouted" else (fate, why, reasons) for fate, why, reasons in seen] == wanted
-        assert said[0]["input"]["outputs"] == (["out/hot"] if program == FILTER else ["out/hot", "out/jumps"])
-        assert "celsius > 80 is false (celsius = 72)" in said[1]["input"]["reasons"][0]["text"]
-        assert [(s["input"]["reasons"][0].get("field"), s["input"]["reasons"][0].get("value")) for s in (said[1], said[4], said[7])] == [
+        assert [(s["pipeline"], s["topic"], s["payload"]) for s in said] == [("p", "in/1", i) for i in INPUTS]
+        beside = [[f"{r['stream']}: {r['text']}" for r in s["reasons"] if s["fate"] == "out"] for s in said]
+        assert ["; ".join([f"{s['fate'].replace('skip', 'not taken')}: {s['text']}", *more]) for s, more in zip(said, beside)] == simulated(tmp_path, program, INPUTS)
+        assert said[0]["outputs"] == (["out/hot"] if program == FILTER else ["out/hot", "out/jumps"])
+        assert "celsius > 80 is false (celsius = 72)" in said[1]["reasons"][0]["text"]
+        assert [(s["reasons"][0].get("field"), s["reasons"][0].get("value")) for s in (said[1], said[4], said[7])] == [
             ("celsius", 72), (None, None), (None, None)]     # `ok` is no number, and the last one has no field
 
 
 def test_it_goes_on_where_the_pipeline_does_and_sums_up():
     with Cluster(coordinators=1, workers=2) as cluster:
-        deploy(cluster, FILTER)
+        deploy(cluster, FILTER.replace('"in/+"', '"in/+", dead_letter: "dead/in"'))
         source = Source(cluster.broker.port, [])
         owner = cluster.worker(place(cluster)[0])
         with Tracing(cluster, "g") as trace:
-            assert trace.lines(1) == [f"-- g/p runs on {owner.id}; Ctrl-C sums up --"]
-            publish(source, ['{"celsius":70}', '{"celsius":99,"ok":true,"note":"\u009b31m"}'])
-            first, second = trace.lines(2)
-            assert re.match(r"\d\d:\d\d:\d\d\.\d{3}  filtered: Hot: celsius > 80 is false \(celsius = 70\) +in/1  \{\"celsius\":70\}$", first)
-            assert re.match(r"\S+  passed: out/hot +in/1  ", second) and "\u009b" not in second
+            assert re.fullmatch(OPENING, trace.lines(1)[0])[1] == owner.id
+            publish(source, ['{"celsius":70}', '{"celsius":99,"ok":true,"note":"\u009b31m"}', '{"celsius": x'])
+            first, second, third = trace.lines(3)
+            assert re.fullmatch(r"\d\d:\d\d:\d\d\.\d{3}", first[:12])
+            assert first[12:] == '  no: celsius > 80 is false (celsius = 70)        in/1  {"celsius":70}'
+            assert re.match(r"\S+  out: out/hot +in/1  ", second) and "\u009b" not in second
+            assert third[12:] == '  rejected: no JSON at byte 13; sent to dead/in   in/1  {"celsius": x'
             owner.kill()
-            trace.line_with("runs on")                       # before, perhaps, that it does not run
-            publish(source, ['{"celsius":60}', '{"event_type":"Other"}', '{}'])
-            assert "celsius = 60" in trace.lines(1)[0] and "  unrouted: no stream takes its type from this topic " in trace.lines(1)[0]
-            assert "celsius missing" in trace.lines(1)[0]
+            assert re.fullmatch(rf"\S+  -- {owner.id} was lost; runs on w\d after \d+ ms --\n", trace.line_with("runs on"))     # before, perhaps, that it waits
+            publish(source, ['{"celsius":60}', '{"event_type":"Heartbeat"}', '{}'])
+            said = [line[14:] for line in trace.lines(4)]
+            assert "celsius = 60" in said[0] and "celsius missing" in said[3]
+            assert said[1:3] == ["not taken: its type is Heartbeat, no stream names it", " " * 48 + 'in/1  {"event_type":"Heartbeat"}']
             ended = trace.end()
         source.close()
-        assert ended[0].endswith("5 shown: 1 passed or held, 4 filtered, 0 rejected, 0 failed") and ended[0].startswith("5 inputs in ")
-        assert ended[1:] == ["      3  line 2  Hot: celsius > 80 is false; celsius was 60 to 70, or no number",
-                             "      1  unrouted: no stream takes its type from this topic",
-                             "its former worker did not answer: what came there last may be missing here"]
+        assert re.fullmatch(r"6 inputs in \d+ s, 6 shown: 1 out, 3 no, 1 not taken, 1 rejected", ended[0])
+        assert ended[1:] == ["    3  line 2  celsius > 80 is false; celsius was 60 to 70, or no number",
+                             "    1          its type is Heartbeat, no stream names it",
+                             "    1          no JSON at byte 13; sent to dead/in",
+                             "a worker or coordinator fell silent: what came there last may be missing here"]
+
+
+def test_it_goes_on_at_another_coordinator():
+    with Cluster(coordinators=3, workers=1) as cluster:
+        deploy(cluster, FILTER)
+        source = Source(cluster.broker.port, [])
+        wait_until(lambda: cluster.coordinators[0].api.get("pipelines/g/p").status == 200, 30, "the first coordinator to know it")
+        with Tracing(cluster, "g", "--fate", "no", "--once", "1") as trace:
+            trace.line_with("Ctrl-C")
+            cluster.coordinators[0].kill()
+            trace.line_with("-- the coordinator does not answer; trying the others --")
+            trace.line_with("-- runs on w1 --")
+            publish(source, ['{"celsius":99,"ok":true}', '{"celsius":70}'])
+            assert "  no: celsius > 80 " in trace.lines(1)[0] and " 1 shown: " in trace.lines(1)[0] and trace.child.wait(30) == 0
+        source.close()
+
+
+@pytest.mark.parametrize("columns, colour, wanted", [
+    (80, {}, b'  \x1b[32mout: out/hot\x1b[0m' + b" " * 36 + b'in/1  {"celsius":>\r\n'),
+    (40, {"NO_COLOR": "1"}, b"  out: out/hot\r\n")])
+def test_on_a_terminal_it_has_colour_and_loses_columns_from_the_right(single, columns, colour, wanted):
+    deploy(single, FILTER)
+    source = Source(single.broker.port, [])
+    ours, theirs = pty.openpty()
+    fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, columns, 0, 0))
+    with subprocess.Popen([binary(), "trace", "g", "--once", "2", "--for", "60", "--server", single.peer_urls[0]], stdout=theirs, stderr=theirs, env=colour):
+        os.close(theirs)
+        read_until(ours, b"sums up")
+        publish(source, ['{"celsius":99,"ok":true}', '{"celsius":70}'])
+        seen = read_until(ours, b"2 shown")
+    assert wanted in seen and b"  no: celsius > 80 is false (celsius = 70)" in seen, seen
+    os.close(ours)
+    source.close()
+
+
+def test_without_payloads_no_value_is_shown(single):
+    deploy(single, FILTER)
+    source = Source(single.broker.port, [])
+    with urllib.request.urlopen(f"{single.peer_urls[0]}/api/v1/cluster/pipelines/g/p/trace?payload=0&fate=no,skip&operator=2", timeout=60) as stream:
+        def event(kind):
+            next(line for line in stream if line == f"event: {kind}\n".encode())
+            return json.loads(stream.readline()[len("data:"):])
+        assert stream.headers["content-type"] == "text/event-stream" and event("running")["worker_id"] == "w1"
+        publish(source, ['{"celsius":99,"ok":true}', '{"celsius":71.3}'])
+        assert {**event("input"), "at": ""} == {"at": "", "topic": "in/1", "payload": None, "truncated": False, "fate": "no", "operator": 2,
+                                                "text": "celsius > 80 is false", "outputs": [], "reasons": []}
+        assert event("reasons")["reasons"] == [{"fate": "no", "operator": 2, "text": "celsius > 80 is false", "count": 1}]
+    source.close()
+
+
+def test_a_window_says_until_when_it_holds(tmp_path):
+    program = 'stream W = Reading.from(mq, topic: "in/+").window(1m).aggregate(n: count()).to(mq, topic: "out")\n'
+    assert simulated(tmp_path, program, ["{}"]) == ["held: window until 00:01:00"]
 
 
 def test_what_comes_just_before_a_move_or_around_an_update_is_shown_and_counted():
-    """The command stands still meanwhile, so it cannot have asked in between."""
+    """The coordinator asks four times a second, so mostly not in between."""
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy(cluster, FILTER)
         source, sink = Source(cluster.broker.port, []), Sink(cluster.broker.port, ["out/#"])
@@ -132,20 +198,18 @@ def test_what_comes_just_before_a_move_or_around_an_update_is_shown_and_counted(
             spec = {"name": "g", "pipelines": [{"name": "p", "source": FILTER.replace("80", "81")}]}
             assert cluster.api().put("pipeline-groups/g?wait=9", spec).json["status"] == "running"
             send(2)
-        with Tracing(cluster, "g") as trace, Tracing(cluster, "g"):          # the second one keeps the workers tracing, however long it takes
+        with Tracing(cluster, "g") as trace:
             trace.lines(1)
             for number, change in enumerate((move, update)):
-                trace.child.send_signal(signal.SIGSTOP)
                 send(number)
                 change()
-                trace.child.send_signal(signal.SIGCONT)
                 assert f'"celsius": 9{number}' in trace.line_with("celsius")
-                trace.line_with("runs on", "was started anew")
+                trace.line_with(("-- moved from w", "-- was started anew; runs on ")[number])
             assert '"celsius": 92' in trace.line_with("celsius")
             ended = trace.end()
         source.close()
         sink.close()
-        assert len(ended) == 1 and re.fullmatch(r"3 inputs in \d+ s, 3 shown: 3 passed or held, 0 filtered, 0 rejected, 0 failed", ended[0]), ended
+        assert len(ended) == 1 and re.fullmatch(r"3 inputs in \d+ s, 3 shown: 3 out", ended[0]), ended
 
 
 def test_an_input_counts_once_among_replicas_and_a_result_that_is_stopped_is_not_held():
@@ -157,13 +221,14 @@ def test_an_input_counts_once_among_replicas_and_a_result_that_is_stopped_is_not
         with Tracing(cluster, "g", "--operator", "3") as trace:
             trace.lines(3)
             publish(source, ['{"dev":1}', '{"dev":1}'])
-            assert "  filtered: A: n > 5 is false (n = 2) " in trace.lines(1)[0]
-
-            def counts():
-                return sorted(cluster.api().get(f"pipelines/g/p%23{n}/trace").json["events_in"] for n in range(3))
+            assert "  no: n > 5 is false (n = 2) " in trace.lines(1)[0]
             taken = re.compile(r'^perun_pipeline_events_in_total\{.*\} 2$', re.M)
-            wait_until(lambda: len(taken.findall(cluster.workers[0].api.get("/metrics").body.decode())) == 3 and counts() == [0, 0, 2], 30,
-                       "each replica to get both, and one to count them")
+            wait_until(lambda: len(taken.findall(cluster.workers[0].api.get("/metrics").body.decode())) == 3, 30, "each replica to get both")
+
+            def fates():
+                ids = [cluster.api().get(f"pipelines/g/p%23{n}").json["pipeline_id"] for n in range(3)]
+                return [{fate: n for fate, n in cluster.workers[0].api.get(f"{each}/trace").json["fates"].items() if n} for each in ids]
+            assert sorted(fates(), key=len) == [{}, {}, {"no": 1, "held": 1}]
         source.close()
 
 
@@ -171,7 +236,7 @@ def test_it_takes_little_of_a_busy_pipeline_and_ends_by_itself():
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, FILTER)
         source = Source(cluster.broker.port, ["in/0"])
-        with Tracing(cluster, "g", "p", "--count", "25") as trace:
+        with Tracing(cluster, "g", "p", "--once", "25") as trace:
             trace.lines(1)
             source.start(3000)                               # until it has ended: one input in 50 ms is shown when the first 20 were
             out, _ = trace.child.communicate(timeout=60)
@@ -200,22 +265,23 @@ def test_what_remembers_too_much_is_not_copied_for_it():
 def test_what_cannot_be_traced_is_said(single):
     deploy(single, FILTER)
     for argv, code, said in [(["nothing"], 1, "'nothing'"), (["g", "q"], 1, "there is no pipeline 'q' in 'g', but p"), ([], 2, "name a group"),
-                             (["g", "p", "--fate", "passed,gone"], 2, "--fate takes passed, held, filtered"), (["g", "p", "x"], 2, "name a group")]:
+                             (["g", "p", "--fate", "no,gone"], 2, "--fate takes out, no, skip"), (["g", "p", "x"], 2, "name a group")]:
         done = perun(single, "trace", *argv)
         assert done.returncode == code and said in done.stderr, done
-    answer = single.api().get("pipelines/g/p/trace?epoch=x")
-    assert answer.status == 400 and answer.json["code"] == "invalid_parameter"
-    for worker, code in (("nobody", "worker_not_found"), ("w1", "pipeline_not_found")):
-        answer = single.api().get(f"pipelines/g/p/trace?epoch=1&after=0&ended_on={worker}")
-        assert (answer.status, answer.json["code"]) == (404, code)
+    for path, status, code in [("p/trace?fate=passed", 400, "invalid_parameter"), ("p/trace?for=x", 400, "invalid_parameter"), ("q/trace", 404, "pipeline_not_found")]:
+        answer = single.api().get(f"pipelines/g/{path}")
+        assert (answer.status, answer.json["code"]) == (status, code)
     began = time.monotonic()
     done = perun(single, "trace", "g", "--for", "0.5")
-    assert done.returncode == 0 and time.monotonic() - began >= 0.5 and "\n0 inputs in " in done.stdout and "\nnothing came: " in done.stdout
+    assert done.returncode == 0 and time.monotonic() - began >= 0.5 and "0 inputs in " in done.stdout
+    with Tracing(single, "g") as trace:
+        trace.lines(1)
+        assert trace.end()[1].startswith("nothing came: ")
     single.broker.stop()
     wait_until(lambda: place(single)[1] == "Deploying", 30, "the pipeline to miss its broker")
-    done = perun(single, "trace", "g", "--for", "0.5")
-    assert done.stdout.startswith("-- g/p Pipeline 'p' does not run now (502 routing_failed); 'perun get pipelines' says why --\n0 inputs in "), done
-    assert "nothing came" not in done.stdout
+    with Tracing(single, "g") as trace:
+        assert re.fullmatch(r"\S+  -- does not run now: .*broker.* --", trace.lines(1)[0])
+        assert re.fullmatch(r"0 inputs in \d+ s, 0 shown", "\n".join(trace.end()))
 
 
 def test_it_ends_when_the_group_is_gone_and_follows_other_replicas(tmp_path):
@@ -224,14 +290,14 @@ def test_it_ends_when_the_group_is_gone_and_follows_other_replicas(tmp_path):
         deploy(cluster, program, replicas=2, partition_key="dev")
         source = Source(cluster.broker.port, [])
         with Tracing(cluster, "g/p", "--api-key", "secret") as trace:
-            assert sorted(line.split()[1] for line in trace.lines(2)) == ["g/p#0", "g/p#1"]
+            assert sorted(line.split()[0] for line in trace.lines(2)) == ["g/p#0", "g/p#1"]
             publish(source, [json.dumps({"dev": n}) for n in range(6)])
             said = trace.lines(6)                            # each once, from the replica that has it
-            assert sorted(re.search(r'"dev": (\d)', line)[1] for line in said) == list("012345") and all("  held: A: goes into `window`" in line for line in said)
+            assert sorted(re.search(r'"dev": (\d)', line)[1] for line in said) == list("012345") and all("  held: window waits for more " in line for line in said)
             event = tmp_path / "event.evt"
             event.write_text('>in/1 {"dev":1}\n')
             whys = sorted(perun(cluster, "why", "g", f"p#{replica}", str(event), "--api-key", "secret").stderr for replica in (0, 1))
-            assert whys == ["event 1: filtered: another replica takes it\n", "event 1: passed\n"], whys
+            assert whys == ["event 1: not taken: another replica takes it\n", "event 1: out: out/a\n"], whys
             answer = cluster.api().put("pipeline-groups/g?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": program}]})
             assert answer.json["status"] == "running"
             trace.line_with("g/p runs on")
@@ -252,7 +318,7 @@ def test_what_begins_a_sequence_or_waits_in_a_join_is_held():
         with Tracing(cluster, "g") as trace:
             trace.lines(1)
             publish(source, ['{"k":"a","x":1}', '{"k":"b"}', '{"k":"c"}'])
-            first, second, third = trace.lines(3)
-            assert "held: T: goes into `sequence`; J: goes into `join`" in first and "passed: out/t" in second
-            assert "held: T: no step of the sequence waits for it; J: goes into `join`" in third
+            first, _, second, third, _ = trace.lines(5)
+            assert "held: T: sequence waits for more; J: join waits for more" in first and "out: out/t" in second
+            assert "held: T: no step of the sequence waits for it; J: join waits for more" in third
         source.close()

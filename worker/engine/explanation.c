@@ -1,24 +1,35 @@
 #include "worker/engine/explanation.h"
 
 #define TEXT_BYTES_MAX 2000u                 /* of all reasons of an event, and of all its outputs */
+#define TYPE_BYTES_MAX 60u
+
+/* In the order of pipeline_reject_reasons. */
+static const char *const reject_words[PIPELINE_REJECT_REASONS] = { "no JSON", "not an object", "no UTF-8", "nested too deep", "too large",
+                                                                   "no time can be read", "its time is too far ahead" };
 
 void explanation_add_output(struct explanation *explanation, const struct pipeline_output *output)
 {
     struct text_builder *outputs = &explanation->outputs;
+    struct text name = output->kind == PIPELINE_OUTPUT_PUBLISH ? output->topic : output->stream;
     if (output->kind == PIPELINE_OUTPUT_LINE || outputs->length > TEXT_BYTES_MAX) return;
+    text_append_format(&explanation->topics, "%s%.*s", outputs->length > 0 ? ", " : "", TEXT_ARGS(name));
     if (outputs->length > 0) text_append_char(outputs, ',');
-    json_append_text(outputs, output->kind == PIPELINE_OUTPUT_PUBLISH ? output->topic : output->stream);
+    json_append_text(outputs, name);
 }
 
 void explanation_add_reason(struct explanation *explanation, const struct pipeline_reason *reason)
 {
     struct json_writer w = json_writer_of(&explanation->reasons);
+    if (explanation->stops_count++ == 0 || (reason->is_held && !explanation->is_held)) explanation->line = reason->line;
     explanation->is_held |= reason->is_held;
+    if (explanation->stops.length <= TEXT_BYTES_MAX)
+        text_append_format(&explanation->stops, "%s%.*s: %.*s", explanation->stops_count > 1 ? "; " : "", TEXT_ARGS(reason->stream), TEXT_ARGS(reason->text));
     if (explanation->reasons.length > TEXT_BYTES_MAX) return;
     if (explanation->reasons.length > 0) text_append_char(&explanation->reasons, ',');
     json_begin_object(&w);
     json_field_text(&w, "stream", reason->stream);
     json_field_u64(&w, "line", reason->line);
+    json_field_cstr(&w, "fate", fate_names[reason->is_held ? FATE_HELD : FATE_NO]);
     json_field_text(&w, "text", reason->text);
     json_field_text(&w, "rule", reason->rule);
     if (reason->field.length > 0) {
@@ -28,39 +39,100 @@ void explanation_add_reason(struct explanation *explanation, const struct pipeli
     json_end_object(&w);
 }
 
-const char *explanation_fate(const struct pipeline_result *result, bool has_outputs, bool is_held)
+enum fate explanation_fate(const struct explanation *explanation, const struct pipeline_result *result)
 {
-    if (result->fate != PIPELINE_PASSED || has_outputs) return pipeline_fate_names[result->fate];
-    return is_held || result->is_waiting ? "held" : pipeline_fate_names[PIPELINE_FILTERED];
+    static const enum fate fates[PIPELINE_FATES] = { [PIPELINE_PASSED] = FATE_OUT, [PIPELINE_FILTERED] = FATE_NO, [PIPELINE_REJECTED] = FATE_REJECTED,
+                                                     [PIPELINE_UNROUTED] = FATE_SKIP, [PIPELINE_FAILED] = FATE_FAILED };
+    if (result->is_of_another) return FATE_SKIP;
+    if (result->fate != PIPELINE_PASSED || result->outputs > 0) return fates[result->fate];
+    return explanation->is_held || explanation->stops_count == 0 || result->is_waiting ? FATE_HELD : FATE_NO;
 }
 
-const char *explanation_why(const struct pipeline_result *result)
+/* From 1. The scanner of the hot path does not keep it. */
+static void append_bad_byte(struct text payload, struct text_builder *out)
 {
-    if (result->is_late) return "late";
-    if (result->is_of_another) return "another replica takes it";
-    return result->fate == PIPELINE_UNROUTED && result->reason == NULL ? "no stream takes its type from this topic" : result->reason;
+    struct json *parsed = NULL;
+    struct json_error why;
+    struct text line, rest = payload;
+    int rc = json_parse(&parsed, payload, &why);
+    json_free(parsed);
+    if (rc != ERR_PARSE) return;
+    for (uint32_t i = 1; i < why.line; i++) (void)text_cut(rest, '\n', &line, &rest);
+    text_append_format(out, " at byte %zu", payload.length - rest.length + why.column);
 }
 
-static const char *why_of(const struct explanation *explanation, const struct pipeline_result *result)
+static void append_rejection(const struct pipeline_result *result, struct text_builder *out)
 {
-    bool has_more = explanation->reasons.length + explanation->outputs.length > 0;
-    if (result->is_waiting) return has_more ? "it waits for late events, and others went on" : "it waits for late events";
-    bool is_silent = result->fate == PIPELINE_FAILED && result->reason == NULL && explanation->reasons.length == 0;
-    return is_silent ? "its output has no topic that can be used, or is too large, or took too much work" : explanation_why(result);
+    for (size_t i = 0; i < PIPELINE_REJECT_REASONS; i++)
+        if (result->reason == pipeline_reject_reasons[i]) text_append_cstr(out, reject_words[i]);
+    if (result->reason == pipeline_reject_reasons[0]) append_bad_byte(text_slice((const char *)result->rejected.data, result->rejected.length), out);
+    if (result->dead_letter_topic.length > 0) text_append_format(out, "; sent to %.*s", TEXT_ARGS(result->dead_letter_topic));
+}
+
+void explanation_append_cause(const struct pipeline_result *result, struct text_builder *out)
+{
+    if (result->is_late) text_append_cstr(out, "late");
+    else if (result->is_of_another) text_append_cstr(out, "another replica takes it");
+    else if (result->is_waiting) text_append_cstr(out, "it waits for late events");
+    else if (result->fate == PIPELINE_REJECTED) append_rejection(result, out);
+    else if (result->fate != PIPELINE_UNROUTED) return;
+    else if (result->reason != NULL) text_append_cstr(out, result->reason);
+    else if (result->unknown_type.length == 0) text_append_cstr(out, "no stream takes its type from this topic");
+    else text_append_format(out, "its type is %.*s, no stream names it", TEXT_ARGS(text_prefix(result->unknown_type, TYPE_BYTES_MAX)));
+}
+
+/* A single reason needs no name of a stream. */
+static void append_text(const struct explanation *explanation, const struct pipeline_result *result, struct text_builder *out)
+{
+    size_t before = out->length;
+    struct text stops = text_builder_view(&explanation->stops), stream;
+    if (explanation_fate(explanation, result) == FATE_OUT) {
+        text_append(out, text_builder_view(&explanation->topics));
+        if (result->is_waiting) text_append_cstr(out, "; of others: it waits for late events");
+        return;
+    }
+    explanation_append_cause(result, out);
+    if (out->length > before && stops.length > 0) text_append_cstr(out, "; others went on: ");
+    if (explanation->stops_count == 1) (void)text_cut(stops, ' ', &stream, &stops);
+    text_append(out, stops);
+    if (result->fate == PIPELINE_FAILED && out->length == before)
+        text_append_cstr(out, "its output has no topic that can be used, or is too large, or took too much work");
+}
+
+void explanation_append_line(const struct explanation *explanation, const struct pipeline_result *result, struct text_builder *out)
+{
+    OWNED(text_builder) text = { 0 };
+    enum fate fate = explanation_fate(explanation, result);
+    append_text(explanation, result, &text);
+    if (fate == FATE_OUT && explanation->stops_count > 0) text_append_format(&text, "; %.*s", TEXT_ARGS(text_builder_view(&explanation->stops)));
+    text_append_format(out, "%s%s%s", fate_words[fate], text.length > 0 ? ": " : "", text_builder_cstr(&text));
 }
 
 void explanation_write(struct explanation *explanation, const struct pipeline_result *result, struct json_writer *w)
 {
-    json_field_cstr(w, "fate", explanation_fate(result, explanation->outputs.length > 0, explanation->is_held || explanation->reasons.length == 0));
-    json_field_cstr(w, "why", why_of(explanation, result));
+    OWNED(text_builder) text = { 0 };
+    enum fate fate = explanation_fate(explanation, result);
+    append_text(explanation, result, &text);
+    json_field_cstr(w, "fate", fate_names[fate]);
+    if (fate == FATE_OUT || explanation->stops_count == 0) json_field_null(w, "operator");
+    else json_field_u64(w, "operator", explanation->line);
+    json_field_text(w, "text", text_builder_view(&text));
     json_field_array(w, "reasons");
     text_append(w->out, text_builder_view(&explanation->reasons));
     json_end_array(w);
     json_field_array(w, "outputs");
     text_append(w->out, text_builder_view(&explanation->outputs));
     json_end_array(w);
+    explanation_clear(explanation);
+}
+
+void explanation_clear(struct explanation *explanation)
+{
     text_builder_clear(&explanation->reasons);
     text_builder_clear(&explanation->outputs);
+    text_builder_clear(&explanation->topics);
+    text_builder_clear(&explanation->stops);
+    explanation->stops_count = 0;
     explanation->is_held = false;
 }
 
@@ -68,4 +140,6 @@ void explanation_free(struct explanation *explanation)
 {
     text_builder_free(&explanation->reasons);
     text_builder_free(&explanation->outputs);
+    text_builder_free(&explanation->topics);
+    text_builder_free(&explanation->stops);
 }

@@ -2,8 +2,6 @@
 #include "common/base/partition.h"
 #include "worker/engine/reason.h"
 
-const char *const pipeline_fate_names[PIPELINE_FATES] = { [PIPELINE_PASSED] = "passed", [PIPELINE_FILTERED] = "filtered", [PIPELINE_REJECTED] = "rejected",
-                                                         [PIPELINE_UNROUTED] = "unrouted", [PIPELINE_FAILED] = "failed" };
 const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = { "malformed_json", "not_an_object", "invalid_utf8", "too_deep",
                                                                       "too_large", "no_time", "time_ahead" };
 
@@ -26,6 +24,7 @@ static void end_input(struct pipeline *p, struct pipeline_result *result)
     result->outputs = p->outputs;
     turn_end(p);
     p->counters.events_by_fate[result->fate]++;
+    if (result->fate == PIPELINE_PASSED && result->outputs == 0) p->counters.events_held++;
 }
 
 /* Marks the sources that the message came through; false if it came through none. One topic often comes many times in a row. */
@@ -246,6 +245,7 @@ __attribute__((noinline)) static void deliver_unnamed(struct pipeline *p, struct
     struct route *route = naming.is_named ? naming.route : p->plain;
     if (p->has_own_rules || (route == NULL && !naming.is_named)) deliver_to_each(p, &naming, result);
     else if (route != NULL) deliver(p, &p->original, route, result);
+    if (route == NULL && naming.is_named && result->fate == PIPELINE_UNROUTED) result->unknown_type = p->original.scan.type.text;
 }
 
 /* Of a message that says its type in the usual way; else NULL. */
@@ -329,6 +329,7 @@ static void run_injected(struct pipeline *p, struct text type, int64_t time_ms, 
     event.time_ms = time_ms;
     stream_forget_values(p);
     if (route != NULL) deliver(p, &event, route, result);
+    else result->unknown_type = type;
 }
 
 void input_run(struct pipeline *p, const struct arrival *arrival, int64_t time_ms, struct pipeline_result *result)

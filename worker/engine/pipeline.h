@@ -51,7 +51,7 @@ struct pipeline_reason {                     /* an event ends, or waits, in a st
     struct text stream;
     uint32_t line;                           /* of the condition or operator */
     bool is_held;                            /* it waits there */
-    struct text text;                        /* "t > 80 is false (t = 72)", "goes into `window`" */
+    struct text text;                        /* "t > 80 is false (t = 72)", "window until 12:42:00" */
     struct text rule;                        /* its beginning, which other events can have, too: "t > 80 is false" */
     struct text field;                       /* the first one that the condition read, if that is a number; else empty */
     double value;                            /* that number */
@@ -109,7 +109,6 @@ enum pipeline_fate {                         /* exactly one per input; each has 
     PIPELINE_UNROUTED,                       /* no stream takes this type from there */
     PIPELINE_FAILED,                         /* caused no output, and a limit or a bad topic was the reason */
 };
-extern const char *const pipeline_fate_names[PIPELINE_FATES];
 enum pipeline_number {                       /* of an input whose `.from` names a `sequence` */
     PIPELINE_NOT_NUMBERED,                   /* nobody asked */
     PIPELINE_NUMBERED,
@@ -125,7 +124,10 @@ struct pipeline_result {
     bool is_late;                            /* filtered: the clock is past the time that it has, */
     bool is_of_another;                      /* or another replica takes it */
     bool is_waiting;                         /* passed: it runs when the clock has reached the time that it names */
-    struct bytes rejected;                   /* what is no event: the payload, or one element of it */
+    union {
+        struct bytes rejected;               /* what is no event: the payload, or one element of it */
+        struct text unknown_type;            /* unrouted: the type that it names, if the program has none of that name; else empty */
+    };
     struct text dead_letter_topic;           /* rejected: where the `.from` wants the payload unchanged with qos 1; empty: nowhere */
     uint32_t dead_letter_connector;          /* of that topic */
 };
@@ -197,6 +199,7 @@ struct pipeline_counters {
         };
         uint64_t events_by_fate[PIPELINE_FATES];
     };
+    uint64_t events_held;                    /* passed without an output */
     uint64_t events_late;                    /* filtered because the clock was past their time, */
     uint64_t last_late_by_ms;                /* so far by the last one */
     uint64_t events_of_others;               /* filtered because another replica takes them */

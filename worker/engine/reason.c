@@ -1,5 +1,8 @@
 #include "worker/engine/reason.h"
 
+#include "common/base/clock.h"
+
+#define DAY_MS 86400000
 #define VALUE_BYTES_MAX 60u              /* of each value shown */
 
 static void tell(const struct pipeline *p, uint32_t stream, struct pipeline_reason *reason)
@@ -96,13 +99,28 @@ void reason_of_branch(struct pipeline *p, uint32_t stream, const struct program_
     tell_clauses(p, stream, input->clauses, input->clauses_count, event);
 }
 
-void reason_of_stage(const struct pipeline *p, const struct stage *stage, uint64_t events_out_before)
+/* "window until 12:42:00", in UTC as all times; with the date if that is a day or more away. */
+static void append_held(const struct pipeline *p, struct stage *stage, struct text_builder *out)
+{
+    char until[CLOCK_RFC3339_BYTES];
+    const struct cell *cell = stage->op->kind == OPERATOR_WINDOW ? store_find(&stage->store, p->key) : NULL;
+    if (cell == NULL || cell->due_ms > CLOCK_MS_MAX || cell->due_ms < 0) {
+        text_append_format(out, "%s waits for more", stage->op->word);
+        return;
+    }
+    clock_format_rfc3339(cell->due_ms, until);
+    if (cell->due_ms - p->vm.now_ms < DAY_MS) text_append_format(out, "%s until %.8s", stage->op->word, until + 11);
+    else text_append_format(out, "%s until %.10s %.8s", stage->op->word, until, until + 11);
+}
+
+void reason_of_stage(const struct pipeline *p, struct stage *stage, uint64_t events_out_before)
 {
     bool is_row = stage->op->kind == OPERATOR_LOOKUP;       /* for its table: events go on, with or without one */
     if (is_row || stage->events_out > events_out_before) return;
     OWNED(text_builder) text = { 0 };
-    if (p->is_kept) text_append_format(&text, "goes into `%s`", stage->op->word);
+    if (p->is_kept) append_held(p, stage, &text);
     else if (stage->op->kind == OPERATOR_MATCH) text_append_cstr(&text, "no step of the sequence waits for it");
     else text_append_format(&text, "kept back by `%s`", stage->op->word);
-    tell(p, stage->stream, &(struct pipeline_reason){ .line = stage->op->line, .is_held = p->is_kept, .text = text_builder_view(&text) });
+    tell(p, stage->stream, &(struct pipeline_reason){ .line = stage->op->line, .is_held = p->is_kept, .text = text_builder_view(&text),
+                                                      .rule = text_of(p->is_kept ? stage->op->word : "") });
 }

@@ -5,6 +5,6 @@
 
 void reason_of_condition(struct pipeline *p, uint32_t stream, const struct program_operator *op, const struct event *event);
 /* An event that `stage` did not pass on; p->is_kept: it has it. Silent if others have left it. */
-void reason_of_stage(const struct pipeline *p, const struct stage *stage, uint64_t events_out_before);
+void reason_of_stage(const struct pipeline *p, struct stage *stage, uint64_t events_out_before);
 /* Of a merge: one for each branch that has this input. */
 void reason_of_branch(struct pipeline *p, uint32_t stream, const struct program_input *input, const struct event *event);

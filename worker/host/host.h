@@ -130,6 +130,8 @@ struct host_counts {
     uint64_t errors_publish;
     uint64_t errors_state;
     uint64_t events_late;                /* of those filtered: the program's clock was past their time */
+    uint64_t events_unrouted;            /* of those filtered: no stream takes their type */
+    uint64_t events_held;                /* of those matched: they gave no output at once */
     uint64_t events_of_others;           /* of those filtered: another replica takes them */
     uint64_t input_gaps;                 /* numbers missing in streams with a `sequence` (worker/engine/gap_watch.h) */
     uint64_t input_restarts;

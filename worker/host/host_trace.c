@@ -1,6 +1,7 @@
 /* The control loop's part of tracing: the newest explained inputs of a pipeline, for whoever asks again and again. */
 
 #include "common/base/clock.h"
+#include "common/base/fate.h"
 #include "common/base/mem.h"
 #include "common/json/value.h"
 #include "worker/host/host_internal.h"
@@ -12,6 +13,7 @@
 struct trace {
     char *inputs[KEPT];                  /* JSON, a ring; NULL: there was none yet */
     uint64_t count;                      /* ever */
+    uint64_t stopped;                    /* of these: an operator took them in, and its result was stopped */
     uint64_t epoch;                      /* the counts begin anew with each */
     uint64_t until_ms;                   /* somebody looks */
     struct host_counts counts;           /* when it was last asked, or has ended */
@@ -33,6 +35,7 @@ void entry_on_traced(struct entry *entry, struct instance_report *report)
     struct trace *trace = entry->trace;
     if (trace == NULL || report->instance->epoch != trace->epoch) return;
     char **place = &trace->inputs[trace->count++ % KEPT];
+    trace->stopped += report->number;
     free(*place);
     *place = text_builder_take(&report->text);
 }
@@ -65,6 +68,18 @@ void entry_trace_go_on(struct entry *entry)
     if (is_looked_at(entry->ended_trace) && keep_tracing(entry, entry->ended_trace->until_ms) != 0) trace_free(&entry->trace);
 }
 
+static void put_fates(const struct trace *trace, struct json_writer *w)
+{
+    const struct host_counts *c = &trace->counts;
+    uint64_t stopped = trace->stopped < c->events_held ? trace->stopped : c->events_held;
+    uint64_t fates[FATES] = { [FATE_OUT] = c->events_matched - c->events_held, [FATE_SKIP] = c->events_unrouted, [FATE_HELD] = c->events_held - stopped,
+                              [FATE_NO] = c->events_filtered - c->events_of_others - c->events_unrouted + stopped,
+                              [FATE_REJECTED] = c->events_dead_lettered, [FATE_FAILED] = c->events_failed };
+    json_field_object(w, "fates");
+    for (size_t i = 0; i < FATES; i++) json_field_u64(w, fate_names[i], fates[i]);
+    json_end_object(w);
+}
+
 /* Replicas with a key all get every input. It counts at the one that takes it. */
 static void put_trace(const struct trace *trace, struct host_trace_place after, struct json_writer *w)
 {
@@ -79,6 +94,7 @@ static void put_trace(const struct trace *trace, struct host_trace_place after, 
     json_field_u64(w, "events_filtered", counts->events_filtered - counts->events_of_others);
     json_field_u64(w, "events_rejected", counts->events_dead_lettered);
     json_field_u64(w, "events_failed", counts->events_failed);
+    put_fates(trace, w);
     json_field_array(w, "inputs");
     for (uint64_t at = first; at < trace->count; at++) json_put_raw(w, text_of(trace->inputs[at % KEPT]));
     json_end_array(w);

@@ -36,7 +36,7 @@ enum report_kind {
     REPORT_SLOW,                         /* lane: the attempt goes on, but nobody has answered for a while; text */
     REPORT_DRAINED,                      /* no broker session of the instance holds anything any more */
     REPORT_OUTPUT,                       /* text: type and fields for the taps; number: how many were skipped before */
-    REPORT_TRACED,                       /* text: an input and why it came out, or not, as JSON */
+    REPORT_TRACED,                       /* text: an input and why it came out, or not, as JSON; number 1: counted as held, but its result was stopped */
     REPORT_REMEMBERS,                    /* the operators: something, for the first time */
     REPORT_STANDBY,                      /* number: epoch of the standby that has all of that */
     REPORT_STANDBY_LOST,                 /* number: of the one that had; nothing leaves until instance_set_standby */

@@ -28,6 +28,8 @@ static void counts_collect(const struct instance *instance, struct host_counts *
                                  .events_matched = c->events_passed,
                                  .events_filtered = c->events_filtered + c->events_unrouted,
                                  .events_late = c->events_late,
+                                 .events_unrouted = c->events_unrouted,
+                                 .events_held = c->events_held,
                                  .events_of_others = c->events_of_others,
                                  .events_dead_lettered = c->events_rejected,
                                  .events_failed = c->events_failed,

@@ -8,7 +8,7 @@
 /* At most so many inputs a second, and a part of the thread's time: an input that costs much is followed by a long pause. */
 #define EVERY_NS 50000000u
 #define BURST_NS UINT64_C(1000000000)
-#define PAUSES 34u                       /* 3 % */
+#define PAUSES 50u                       /* 2 %, and with the answers of the control loop less than 3 % */
 #define PAYLOAD_BYTES_MAX 400u
 #define STATE_BYTES_MAX (1u << 20)       /* more takes too long to be copied between two inputs */
 
@@ -91,7 +91,8 @@ static void put_payload(struct json_writer *w, struct text payload)
 static void put_unknown(struct json_writer *w)
 {
     json_field_null(w, "fate");
-    json_field_cstr(w, "why", "the pipeline remembers too much to be looked into while it runs; `perun why` can");
+    json_field_null(w, "operator");
+    json_field_cstr(w, "text", "the pipeline remembers too much to be looked into while it runs; `perun why` can");
     json_field_raw(w, "reasons", TEXT("[]"));
     json_field_raw(w, "outputs", TEXT("[]"));
 }
@@ -101,6 +102,7 @@ static void tell(struct tracer *t, struct text topic, struct text payload, uint6
     if (result != NULL && result->is_of_another) return;     /* each shows its own */
     struct instance_report *report = mem_zalloc(sizeof *report);
     struct json_writer w = json_writer_of(&report->text);
+    report->number = result != NULL && result->fate == PIPELINE_PASSED && explanation_fate(&t->explanation, result) == FATE_NO;
     json_begin_object(&w);
     json_field_time(&w, "at", now_ms);
     json_field_text(&w, "topic", topic);

@@ -1,0 +1,235 @@
+/* What becomes of the inputs of a pipeline, as server-sent events. The worker that runs it explains some and counts all; it is asked a few times a
+ * second, wherever the pipeline is by then, and stops by itself when nobody asks any more. */
+#include <inttypes.h>
+
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "coordinator/api/api_common.h"
+#include "coordinator/api/inject.h"
+#include "coordinator/api/trace_view.h"
+
+#define LOOK_MS 50u                      /* whether it has moved: the next worker explains nothing before it is asked */
+#define ASK_MS 250u
+#define ANSWER_MS 3000u
+#define QUIET_MS 1000u                   /* so long nothing may be sent; a failover takes less, and is no waiting */
+#define SECONDS_MAX 86400u
+
+struct trace {
+    struct request *req;
+    struct trace_view view;
+    struct net_timer *timer;
+    struct http_client_request *call;    /* NULL: none is on its way */
+    char *worker;                        /* that answered last; NULL: none has */
+    uint64_t epoch, count;               /* as its last answer said */
+    uint64_t asked_epoch, asked_ms, answered_ms;
+    uint64_t until_ms;                   /* 0: as long as somebody reads */
+    uint64_t streams_stopped;            /* of the API, when it began */
+    bool has_rest;                       /* the worker of `epoch` was asked a last time, */
+    bool has_gap;                        /* in vain */
+    bool is_waiting;                     /* the reader knows that */
+};
+
+static void trace_free(void *state)
+{
+    struct trace *trace = state;
+    trace->req->api->streams_count--;
+    net_timer_stop(&trace->timer);
+    trace_view_free(&trace->view);
+    free(trace->worker);
+}
+
+static void flush(struct trace *trace)
+{
+    if (trace->view.out.length > 0 && trace->req->http != NULL) http_stream_send(trace->req->http, text_builder_view(&trace->view.out));
+    text_builder_clear(&trace->view.out);
+}
+
+/* `why` NULL: without a word, so that the reader goes to another coordinator. */
+static void end(struct trace *trace, const char *why)
+{
+    if (why != NULL) {
+        trace_view_sum(&trace->view, clock_monotonic_ms());
+        text_append_format(&trace->view.out, "event: end\ndata: {\"why\":\"%s\"}\n\n", why);
+    }
+    flush(trace);
+    api_stream_end(trace->req);
+}
+
+static const struct instance *instance_of(const struct trace *trace)
+{
+    const struct group *group = control_group(backend_control(trace->req->backend), trace->req->args[0]);
+    return group == NULL ? NULL : group_instance(group, trace->req->args[1]);
+}
+
+static void say_waiting(struct trace *trace, const char *what, const char *why)
+{
+    if (trace->is_waiting || (trace->worker != NULL && clock_monotonic_ms() < trace->answered_ms + QUIET_MS)) return;
+    OWNED(text_builder) text = { 0 };
+    text_append_format(&text, "%s%s%s", what, why == NULL ? "" : ": ", why == NULL ? "" : why);
+    struct json_writer w = trace_view_begin(&trace->view, "waiting");
+    json_field_text(&w, "text", text_builder_view(&text));
+    trace_view_end(&w);
+    trace->is_waiting = true;
+}
+
+static const struct migration *move_to(const struct control *control, const struct instance *instance, uint64_t epoch)
+{
+    MAP_EACH(entry, &control->migrations) {
+        const struct migration *migration = entry->value;
+        if (migration->epoch == epoch && strcmp(migration->pipeline_id, instance->pipeline_id) == 0) return migration;
+    }
+    return NULL;
+}
+
+static void put_move(const struct trace *trace, const struct instance *instance, const char *worker, uint64_t epoch, struct json_writer *w)
+{
+    const struct control *control = backend_control(trace->req->backend);
+    const struct migration *move = move_to(control, instance, epoch);
+    const struct worker *former = control_worker(control, trace->worker);
+    bool is_lost = (move != NULL && move->reason == MOVE_FAILOVER) || (former != NULL && worker_is_lost(former));
+    json_field_cstr(w, "from", trace->worker);
+    json_field_cstr(w, "why", is_lost ? "lost" : strcmp(worker, trace->worker) == 0 ? "restarted" : "moved");
+    if (move == NULL || move->finished_at_ms < move->created_at_ms) json_field_null(w, "after_ms");
+    else json_field_u64(w, "after_ms", move->finished_at_ms - move->created_at_ms);
+    json_field_bool(w, "has_gap", trace->has_gap);
+}
+
+static void say_place(struct trace *trace, const struct instance *instance, const char *worker, uint64_t epoch)
+{
+    bool has_moved = trace->worker != NULL && epoch != trace->epoch;
+    struct json_writer w = trace_view_begin(&trace->view, has_moved ? "moved" : "running");
+    json_field_cstr(&w, "worker_id", worker);
+    json_field_u64(&w, "epoch", epoch);
+    json_field_u64(&w, "version", instance_version_there(instance));
+    if (has_moved) put_move(trace, instance, worker, epoch, &w);
+    trace_view_end(&w);
+}
+
+/* ---- asking ---- */
+static void ask(struct trace *trace, const struct instance *instance, const struct worker *worker, const char *more, http_done_fn done)
+{
+    OWNED(text_builder) verb = { 0 };
+    text_append_format(&verb, "trace?epoch=%" PRIu64 "&after=%" PRIu64 "%s", trace->epoch, trace->count, more);
+    trace->req->deadline_ms = clock_monotonic_ms() + ANSWER_MS;
+    trace->call = inject_call(trace->req, worker, instance->pipeline_id, text_builder_cstr(&verb), TEXT(""), done, trace);
+}
+
+/* The caller owns the result; NULL: it is no answer. */
+static struct json *read_answer(struct trace *trace, const struct http_response *response)
+{
+    struct json *answer = NULL;
+    struct json_error why;
+    trace->call = NULL;
+    return response->error == 0 && response->status == 200 && json_parse(&answer, response->body, &why) == 0 ? answer : NULL;
+}
+
+/* What the former worker explained between the last question and the move. */
+static void on_rest(void *arg, const struct http_response *response)
+{
+    struct trace *trace = arg;
+    struct json *answer = read_answer(trace, response);
+    trace->has_gap = answer == NULL;
+    if (answer != NULL) trace_view_take(&trace->view, answer, clock_monotonic_ms());
+    json_free(answer);
+    flush(trace);
+}
+
+/* The new worker is asked once more afterwards: it keeps what it has explained. */
+static void ask_for_rest(struct trace *trace, const struct instance *instance)
+{
+    const struct worker *former = control_worker(backend_control(trace->req->backend), trace->worker);
+    trace->has_rest = trace->has_gap = true;
+    trace->asked_ms = 0;
+    if (former != NULL && former->address != NULL && !worker_is_lost(former)) ask(trace, instance, former, "&ended=true", on_rest);
+}
+
+static void take_answer(struct trace *trace, const struct instance *instance, const struct json *answer)
+{
+    const char *worker = json_text_or(answer, "worker_id", "");
+    uint64_t epoch = json_u64_or(answer, "epoch", 0);
+    bool is_first = trace->worker == NULL, is_other = epoch != trace->epoch;
+    trace->answered_ms = clock_monotonic_ms();
+    if (is_other && !is_first && !trace->has_rest) {
+        ask_for_rest(trace, instance);
+        return;
+    }
+    if (is_other || trace->is_waiting) say_place(trace, instance, worker, epoch);
+    if (is_other) trace_view_count_from(&trace->view, is_first ? answer : NULL);          /* what came before the reader is not his */
+    mem_replace(&trace->worker, worker);
+    trace->epoch = epoch;
+    trace->count = json_u64_or(answer, "count", 0);
+    trace->has_rest = trace->is_waiting = false;
+    trace_view_take(&trace->view, answer, trace->answered_ms);
+}
+
+static void on_answer(void *arg, const struct http_response *response)
+{
+    struct trace *trace = arg;
+    struct json *answer = read_answer(trace, response);
+    const struct instance *instance = instance_of(trace);
+    if (answer != NULL && instance != NULL) take_answer(trace, instance, answer);
+    else if (response->error != 0) say_waiting(trace, "its worker cannot be asked", inject_error(response));
+    else say_waiting(trace, "does not run now", instance == NULL ? NULL : view_reason(instance));
+    json_free(answer);
+    flush(trace);
+}
+
+static void look(struct trace *trace, const struct instance *instance, uint64_t now_ms)
+{
+    const struct worker *worker = inject_runner(instance);
+    if (worker == NULL) {
+        say_waiting(trace, "does not run now", view_reason(instance));
+    } else if (trace->call == NULL && (now_ms >= trace->asked_ms + ASK_MS || instance->current.epoch != trace->asked_epoch)) {
+        trace->asked_ms = now_ms;
+        trace->asked_epoch = instance->current.epoch;
+        ask(trace, instance, worker, "", on_answer);
+    }
+    if (now_ms >= trace->view.summed_ms + QUIET_MS) trace_view_sum(&trace->view, now_ms);
+    flush(trace);
+}
+
+/* Only here the stream ends, and never while a call could come back to it. */
+static void on_timer(void *arg)
+{
+    struct trace *trace = arg;
+    struct request *req = trace->req;
+    const struct instance *instance = instance_of(trace);
+    uint64_t now_ms = clock_monotonic_ms();
+    bool is_left = req->http == NULL || req->api->is_stopping || req->api->streams_stopped != trace->streams_stopped ||
+                   http_stream_unsent_bytes(req->http) > API_STREAM_UNSENT_BYTES_MAX;
+    bool is_late = trace->until_ms != 0 && now_ms >= trace->until_ms;
+    if (!is_left && !is_late && instance != NULL) look(trace, instance, now_ms);
+    else if (trace->call != NULL) http_client_cancel(trace->call);
+    else end(trace, is_left ? NULL : is_late ? "time" : "gone");
+}
+
+/* False: req is answered. */
+static bool read_query(struct request *req, struct trace_filter *out, uint64_t *seconds)
+{
+    struct text fates, payload;
+    *out = (struct trace_filter){ .fates = UINT32_MAX, .rate = UINT32_MAX, .has_payloads = req->role >= API_ROLE_OPERATOR };
+    if (!api_query_u64(req, "operator", UINT32_MAX, &out->line) || !api_query_u64(req, "rate", UINT32_MAX, &out->rate)) return false;
+    if (!api_query_u64(req, "for", SECONDS_MAX, seconds)) return false;
+    if (http_request_query(req->received, "fate", &fates) && !fate_parse_list(fates, &out->fates)) {
+        request_fail(req, 400, "invalid_parameter", "fate takes " FATE_LIST);
+        return false;
+    }
+    if (!http_request_query(req->received, "payload", &payload)) return true;
+    bool may_have = out->has_payloads;
+    if (!api_query_bool(req, "payload", &out->has_payloads)) return false;
+    if (may_have || !out->has_payloads) return true;
+    request_fail(req, 403, "forbidden", "Payloads are for the role operator");
+    return false;
+}
+
+void api_pipeline_trace(struct request *req)
+{
+    struct trace_filter filter;
+    uint64_t seconds = 0, now_ms = clock_monotonic_ms();
+    if (!read_query(req, &filter, &seconds) || api_instance(req) == NULL || !api_stream_begin(req)) return;
+    struct trace *trace = request_state(req, sizeof *trace);
+    *trace = (struct trace){ .req = req, .view = { .filter = filter, .summed_ms = now_ms }, .until_ms = seconds == 0 ? 0 : now_ms + seconds * 1000,
+                             .streams_stopped = req->api->streams_stopped };
+    req->free_state = trace_free;
+    trace->timer = net_timer_start(req->backend->loop, 1, LOOK_MS, on_timer, trace);
+}

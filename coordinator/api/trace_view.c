@@ -1,0 +1,217 @@
+#include "coordinator/api/trace_view.h"
+
+#include <inttypes.h>
+
+#include "common/base/mem.h"
+
+struct rule {                                /* why inputs went no further */
+    enum fate fate;
+    uint64_t line;                           /* 0: at no operator */
+    char *text;
+    char *field;                             /* the first one that it read; NULL: it was never a number */
+    double low, high;
+    uint64_t count, numbers;                 /* how often it was one */
+};
+
+struct json_writer trace_view_begin(struct trace_view *view, const char *event)
+{
+    struct json_writer w = json_writer_of(&view->out);
+    text_append_format(&view->out, "event: %s\ndata: ", event);
+    json_begin_object(&w);
+    return w;
+}
+
+void trace_view_end(struct json_writer *w)
+{
+    json_end_object(w);
+    text_append_cstr(w->out, "\n\n");
+}
+
+/* FATES: it cannot be told. Workers of earlier versions use the names of the counters. */
+static enum fate fate_of(const struct json *object, const char *otherwise)
+{
+    static const char *const former[FATES] = { "passed", "filtered", "unrouted", "held", "rejected", "failed" };
+    const char *name = json_text_or(object, "fate", otherwise);
+    enum fate fate = 0;
+    while (fate < FATES && strcmp(name, fate_names[fate]) != 0 && strcmp(name, former[fate]) != 0) fate++;
+    return fate;
+}
+
+static void put_fate(struct json_writer *w, enum fate fate, uint64_t line)
+{
+    json_field_cstr(w, "fate", fate == FATES ? NULL : fate_names[fate]);
+    if (line == 0) json_field_null(w, "operator");
+    else json_field_u64(w, "operator", line);
+}
+
+/* ---- one input ---- */
+/* Workers of earlier versions have no `text`, but what it is made of. Without payloads it has no values. */
+static void append_text(const struct trace_view *view, const struct json *input, struct text_builder *out)
+{
+    const char *text = json_text_or(input, "text", json_text_or(input, "why", NULL));
+    bool is_out = fate_of(input, "") == FATE_OUT;
+    const struct json *parts = json_get(input, is_out ? "outputs" : "reasons");
+    if (text != NULL && (view->filter.has_payloads || json_count(parts) == 0)) {
+        text_append_cstr(out, text);
+        return;
+    }
+    for (const struct json *part = json_first(parts); part != NULL; part = json_next(part)) {
+        struct text topic;
+        if (out->length > 0) text_append_cstr(out, is_out ? ", " : "; ");
+        if (json_as_text(part, &topic) == 0) text_append(out, topic);
+        else text_append_cstr(out, json_text_or(part, view->filter.has_payloads ? "text" : "rule", ""));
+    }
+}
+
+static void put_input(struct trace_view *view, const struct json *input)
+{
+    OWNED(text_builder) text = { 0 };
+    const struct json *reasons = json_get(input, "reasons");
+    enum fate fate = fate_of(input, "");
+    struct json_writer w = trace_view_begin(view, "input");
+    append_text(view, input, &text);
+    json_field_value(&w, "at", json_get(input, "at"));
+    json_field_value(&w, "topic", json_get(input, "topic"));
+    json_field_value(&w, "payload", view->filter.has_payloads ? json_get(input, "payload") : NULL);
+    json_field_bool(&w, "truncated", view->filter.has_payloads && json_bool_or(input, "truncated", false));
+    put_fate(&w, fate, fate == FATE_OUT ? 0 : json_u64_or(input, "operator", json_u64_or(json_first(reasons), "line", 0)));
+    json_field_text(&w, "text", text_builder_view(&text));
+    json_field_value(&w, "outputs", json_get(input, "outputs"));
+    if (view->filter.has_payloads) json_field_value(&w, "reasons", reasons);
+    else json_field_raw(&w, "reasons", TEXT("[]"));
+    trace_view_end(&w);
+}
+
+static bool is_shown(const struct trace_view *view, const struct json *input)
+{
+    bool is_there = view->filter.line == 0;
+    enum fate fate = fate_of(input, "");
+    for (const struct json *reason = json_first(json_get(input, "reasons")); reason != NULL; reason = json_next(reason))
+        is_there |= json_u64_or(reason, "line", 0) == view->filter.line;
+    return view->shown_in_second < view->filter.rate && (fate == FATES || (is_there && (view->filter.fates >> fate & 1) != 0));
+}
+
+/* ---- the sum ---- */
+/* `reason` NULL: there is none but the text. */
+static void count_rule(struct trace_view *view, enum fate fate, const char *text, const struct json *reason)
+{
+    OWNED(text_builder) key = { 0 };
+    double value = 0;
+    uint64_t line = json_u64_or(reason, "line", 0);
+    text_append_format(&key, "%d %" PRIu64 " %s", (int)fate, line, text);
+    struct rule *rule = map_get(&view->rules, text_builder_view(&key));
+    if (rule == NULL) {
+        rule = mem_zalloc(sizeof *rule);
+        *rule = (struct rule){ .fate = fate, .line = line, .text = mem_strdup(text) };
+        (void)map_put(&view->rules, text_builder_view(&key), rule);
+    }
+    rule->count++;
+    if (!view->filter.has_payloads || json_as_f64(json_get(reason, "value"), &value) != 0) return;
+    if (rule->numbers == 0) mem_replace(&rule->field, json_text_or(reason, "field", ""));
+    if (rule->numbers == 0 || value < rule->low) rule->low = value;
+    if (rule->numbers == 0 || value > rule->high) rule->high = value;
+    rule->numbers++;
+}
+
+static void count_reasons(struct trace_view *view, const struct json *input)
+{
+    const struct json *reasons = json_get(input, "reasons");
+    enum fate fate = fate_of(input, "");
+    if (json_count(reasons) == 0 && fate != FATE_OUT) count_rule(view, fate, json_text_or(input, "text", json_text_or(input, "why", "")), NULL);
+    for (const struct json *reason = json_first(reasons); reason != NULL; reason = json_next(reason))
+        count_rule(view, fate_of(reason, fate == FATE_HELD ? "held" : "no"), json_text_or(reason, "rule", ""), reason);
+}
+
+static void forget_rules(struct trace_view *view)
+{
+    MAP_EACH(entry, &view->rules) {
+        struct rule *rule = entry->value;
+        free(rule->text);
+        free(rule->field);
+        free(rule);
+    }
+    map_free(&view->rules);
+    view->rules = (struct map){ 0 };
+}
+
+static void put_rule(struct json_writer *w, const struct rule *rule)
+{
+    json_begin_object(w);
+    put_fate(w, rule->fate, rule->line);
+    json_field_cstr(w, "text", rule->text);
+    json_field_u64(w, "count", rule->count);
+    if (rule->field != NULL) {
+        json_field_cstr(w, "field", rule->field);
+        json_field_f64(w, "low", rule->low);
+        json_field_f64(w, "high", rule->high);
+        json_field_u64(w, "numbers", rule->numbers);
+    }
+    json_end_object(w);
+}
+
+static uint64_t count_inputs(const struct trace_view *view)
+{
+    uint64_t inputs = 0;
+    for (size_t i = 0; i < FATES; i++) inputs += view->fates[i];
+    return inputs;
+}
+
+void trace_view_sum(struct trace_view *view, uint64_t now_ms)
+{
+    struct json_writer w = trace_view_begin(view, "reasons");
+    json_field_f64(&w, "seconds", (double)(now_ms - view->summed_ms) / 1000);
+    json_field_u64(&w, "inputs", count_inputs(view));
+    json_field_u64(&w, "explained", view->explained);
+    json_field_u64(&w, "shown", view->shown);
+    json_field_object(&w, "fates");
+    for (size_t i = 0; i < FATES; i++) json_field_u64(&w, fate_names[i], view->fates[i]);
+    json_end_object(&w);
+    json_field_array(&w, "reasons");
+    MAP_EACH(entry, &view->rules) put_rule(&w, entry->value);
+    json_end_array(&w);
+    trace_view_end(&w);
+    forget_rules(view);
+    memset(view->fates, 0, sizeof view->fates);
+    view->explained = view->shown = 0;
+    view->summed_ms = now_ms;
+}
+
+/* ---- an answer ---- */
+static void read_counts(const struct json *answer, uint64_t out[FATES])
+{
+    static const char *const former[FATES] = { "events_passed", "events_filtered", "", "", "events_rejected", "events_failed" };
+    const struct json *fates = json_get(answer, "fates");
+    for (size_t i = 0; i < FATES; i++) out[i] = fates == NULL ? json_u64_or(answer, former[i], 0) : json_u64_or(fates, fate_names[i], 0);
+}
+
+void trace_view_count_from(struct trace_view *view, const struct json *answer)
+{
+    read_counts(answer, view->counted);
+}
+
+void trace_view_take(struct trace_view *view, const struct json *answer, uint64_t now_ms)
+{
+    uint64_t counts[FATES];
+    read_counts(answer, counts);
+    for (size_t i = 0; i < FATES; i++) {
+        if (counts[i] > view->counted[i]) view->fates[i] += counts[i] - view->counted[i];
+        view->counted[i] = counts[i];
+    }
+    if (view->second != now_ms / 1000) view->shown_in_second = 0;
+    view->second = now_ms / 1000;
+    for (const struct json *input = json_first(json_get(answer, "inputs")); input != NULL; input = json_next(input)) {
+        view->explained++;
+        count_reasons(view, input);
+        if (!is_shown(view, input)) continue;
+        view->shown++;
+        view->shown_in_second++;
+        put_input(view, input);
+    }
+    if (view->explained + count_inputs(view) > 0) trace_view_sum(view, now_ms);
+}
+
+void trace_view_free(struct trace_view *view)
+{
+    forget_rules(view);
+    text_builder_free(&view->out);
+}
