@@ -198,7 +198,7 @@ def test_lines_may_end_anywhere_in_what_is_read_at_once(tmp_path):
 def test_a_line_without_end_is_one_rejected_event_and_the_next_is_read(tmp_path):
     done = simulate(tmp_path, event(2) + b"x" * (20 << 20) + b"\n" + event(3) + b"y" * (9 << 20), "-v")
     assert done.returncode == 0 and done.stdout == event(2) + event(3), summary(done)
-    assert done.stderr.count(b": rejected too_large\n") == 2 and summary(done)["events"] == 4
+    assert done.stderr.count(b": rejected: too large\n") == 2 and summary(done)["events"] == 4
 
 
 def test_bytes_that_are_no_text_are_rejected_one_by_one(tmp_path):
@@ -207,7 +207,7 @@ def test_bytes_that_are_no_text_are_rejected_one_by_one(tmp_path):
     done = simulate(tmp_path, b"".join(line + b"\n" + event(2) for line, _ in bad), "-v")
     assert done.returncode == 0 and done.stdout == event(2) * len(bad), done
     fates = [line.split(": ", 1)[1] for line in done.stderr.decode().split("\n") if line.startswith("event ")]
-    assert fates[::2] == [f"rejected: {reason}" for _, reason in bad] and set(fates[1::2]) == {"out: S"}
+    assert fates[::2] == [f"rejected: {reason}" for _, reason in bad] and set(fates[1::2]) == {"out: Hot"}
     assert summary(done)["rejected"] == len(bad)
 
 
