@@ -1,9 +1,9 @@
 // What would these events become, and what do they become now? Nothing is published: a coordinator runs both programs aside.
 import { html, icon, plural } from './dom.js';
-import { get, send } from './api.js';
-import { ICONS, text } from './trace.js';
+import { send, stream } from './api.js';
+import { ICONS, sentence } from './trace.js';
 
-const TAKEN = 20, LOOK_MS = 300, LOOKS = 30;
+const TAKEN = 20, TAKE_S = 10;
 
 // A line is a topic, a blank and a payload.
 const parse = lines => lines.split('\n').map(l => l.trim()).filter(Boolean).map(l => {
@@ -14,13 +14,12 @@ const parse = lines => lines.split('\n').map(l => l.trim()).filter(Boolean).map(
 // The next inputs of a pipeline that runs, as such lines. Those that are shown in part are no use.
 export async function live(path, isWanted) {
   const taken = [];
-  let place = { epoch: 0, count: 0 };
-  for (let i = 0; i < LOOKS && taken.length < TAKEN && isWanted(); i++) {
-    place = await get(`/pipelines/${path}/trace?epoch=${place.epoch}&after=${place.count}`);
-    taken.push(...place.inputs.filter(t => !t.truncated).map(t => `${t.topic} ${t.payload.replace(/\s+/g, ' ')}`));
-    await new Promise(done => setTimeout(done, LOOK_MS));
+  for await (const [kind, t] of stream(`/pipelines/${path}/trace?for=${TAKE_S}`, new AbortController().signal, 2000 * TAKE_S)) {
+    if (kind === 'input' && t.payload === null) throw new Error('This takes the key of an operator: payloads are data.');
+    if (kind === 'input' && !t.truncated) taken.push(`${t.topic} ${t.payload.replace(/\s+/g, ' ')}`);
+    if (taken.length === TAKEN || !isWanted()) break;
   }
-  return taken.slice(0, TAKEN).join('\n');
+  return taken.join('\n');
 }
 
 // [{ topic, payload, now, before }]: lists of results; `before` undefined: no program to compare with.
@@ -31,7 +30,7 @@ export async function tried(source, against, lines) {
 }
 
 // A payload is told only if it is another one than came in.
-const one = (r, payload) => `${r.fate}${text(r) ? `: ${text(r)}` : ''}${r.payloads.filter(p => p !== payload).map(p => ` ${p}`)}`;
+const one = (r, payload) => `${sentence(r)}${r.payloads.filter(p => p !== payload).map(p => ` ${p}`)}`;
 const all = (list, payload) => list.map(r => one(r, payload)).join('; ');
 const end = list => JSON.stringify(list.map(r => [r.fate, r.outputs, r.payloads]));
 const isOther = t => t.before !== undefined && end(t.before) !== end(t.now);
@@ -43,5 +42,5 @@ export function sum(list) {
 }
 
 export const rows = list => html`<ol class="trace tried" tabindex="0" aria-label="What becomes of the events">${list.toSorted((a, b) => isOther(b) - isOther(a)).map(t => html`
-  <li class="${isOther(t) ? 'other' : ''} ${t.now[0]?.fate}">${icon(ICONS[t.now[0]?.fate] || 'skip')}<b>${all(t.now, t.payload)}</b>
+  <li class="${isOther(t) ? 'other' : ''} fate-${t.now[0]?.fate}">${icon(ICONS[t.now[0]?.fate] || 'skip')}<b>${all(t.now, t.payload)}</b>
   ${isOther(t) ? html`<em>now: ${all(t.before, t.payload)}</em>` : ''}<code title="${t.payload}">${t.topic}  ${t.payload}</code></li>`)}</ol>`;

@@ -158,6 +158,13 @@ static void on_stream_gone(struct request *req)
     request_free(req);
 }
 
+/* May free the stream. */
+static void stream_put(struct stream *stream, struct text piece)
+{
+    if (piece.length > 0) http_stream_send(stream->req->http, piece);
+    if (http_stream_unsent_bytes(stream->req->http) > API_STREAM_UNSENT_BYTES_MAX) api_stream_end(stream->req);
+}
+
 static void stream_send(struct stream *stream, const struct control *control)
 {
     OWNED(text_builder) piece = { 0 };
@@ -171,8 +178,7 @@ static void stream_send(struct stream *stream, const struct control *control)
         text_append_cstr(&piece, "\n\n");
     }
     stream->sent_index = last_index(control);
-    if (piece.length > 0) http_stream_send(stream->req->http, text_builder_view(&piece));
-    if (http_stream_unsent_bytes(stream->req->http) > API_STREAM_UNSENT_BYTES_MAX) api_stream_end(stream->req);
+    stream_put(stream, text_builder_view(&piece));
 }
 
 void api_events_stream_wake(struct api *api)
@@ -210,8 +216,7 @@ static void on_counters(void *arg)
     json_end_object(&w);
     text_append_cstr(&piece, "\n\n");
     stream->sent_revision = backend->telemetry->revision;
-    http_stream_send(stream->req->http, text_builder_view(&piece));
-    if (http_stream_unsent_bytes(stream->req->http) > API_STREAM_UNSENT_BYTES_MAX) api_stream_end(stream->req);
+    stream_put(stream, text_builder_view(&piece));
 }
 
 static void on_members(void *arg)
@@ -229,8 +234,7 @@ void api_events_stream_members(struct api *api, struct text members)
         struct stream *stream = container_of(node, struct stream, node);
         if (!stream->awaits_members) continue;
         stream->awaits_members = false;
-        http_stream_send(stream->req->http, text_builder_view(&piece));
-        if (http_stream_unsent_bytes(stream->req->http) > STREAM_UNSENT_BYTES_MAX) stream_end(stream);
+        stream_put(stream, text_builder_view(&piece));
     }
 }
 

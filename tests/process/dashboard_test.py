@@ -114,7 +114,7 @@ def test_a_page_leaves_a_coordinator_that_stands_still(cluster, page):
     page.wait_text("one more may fail", "h1")
     home.process.freeze()
     page.wait_text("away", f"[data-key=m{home.id}]")
-    assert str(home.port) not in page.text("#link")
+    wait_until(lambda: page.text("#link") in [c.url.removeprefix("http://") for c in cluster.alive()], 60, "the page to name another one")
 
 
 def test_who_leads_how_many_may_fail_and_which_versions_run(page):
@@ -212,8 +212,8 @@ def test_events_are_tried_before_a_change_is_deployed(deployed, page):
         return "end otherwise than now" in page.text("#try")
     wait_until(publish_until_taken, 60, "live inputs to be tried")
     source.close()
-    page.wait_text("filtered: Hot: temperature > 60.0 is false (temperature = 55.5)", "#try")
-    page.wait_text("now: passed: out/1", "#try")
+    page.wait_text("no: temperature > 60.0 is false (temperature = 55.5)", "#try")
+    page.wait_text("now: out: out/1", "#try")
     assert page.run("document.querySelectorAll('main script').length") == 0
     change_source(page, "60.0", "51.0")
     page.wait_text("as now", "#try")
@@ -228,16 +228,35 @@ def test_inputs_are_shown_with_what_stops_them(single, page):
     for payload in ['{"event_type":"SensorReading","temperature":20.5,"note":"<img src=x onerror=alert(1)>"}', '{"event_type":"SensorReading","temperature":75.5}', "no JSON"]:
         source.client.publish("in/0", payload, qos=1).wait_for_publish(10)
     source.close()
-    page.wait_text("temperature > 50.0 is false (temperature = 20.5)", "#trace")
-    page.wait_text("rejected: malformed_json", "#trace")
-    page.wait_text("passed: ", "#trace")
+    page.wait_text("no: temperature > 50.0 is false (temperature = 20.5)", "#trace")
+    page.wait_text("rejected: no JSON", "#trace")
+    page.wait_text("out: out/0", "#trace")
     page.wait_text("temperature was 20.5", "#reasons")
     page.wait_text("1 end here", "#program")
     page.wait_text("2 in, 1 out", "#program")
     assert page.run("document.querySelectorAll('#trace img').length") == 0 and page.run("document.querySelectorAll('#trace li').length") == 3
-    for clicked, shown in (("[data-line]", 1), ("#line", 3), ("[data-fate=filtered]", 1)):
+    for clicked, shown in (("[data-line]", 1), ("#line", 3), ("[data-fate=no]", 1)):
         assert page.run(f"document.querySelector('{clicked}').click(); document.querySelectorAll('#trace li').length") == shown, clicked
     assert page.problems == []
+
+
+def test_a_trace_goes_along_with_its_pipeline_and_stands_still_under_the_pointer(page):
+    with Cluster(coordinators=1, workers=2) as cluster:
+        deploy_filters(cluster, 1)
+        page.open(f"{cluster.coordinators[0].url}/ui/#/p/filters/p0")
+        page.wait_text("Waiting for the first input", "#trace")
+        victim, heir = sorted(cluster.workers, key=lambda w: w.id != cluster.placements()["filters/p0"][0])
+        victim.kill()
+        page.wait_text(f"{victim.id} was lost; runs on {heir.id}", "#trace")
+        box = page.run("document.querySelector('#trace').getBoundingClientRect().toJSON()")
+        page("Input.dispatchMouseEvent", type="mouseMoved", x=box["x"] + box["width"] / 2, y=box["y"] + box["height"] - 2)
+        source = Source(cluster.broker.port, [])
+        source.client.publish("in/0", '{"event_type":"Heartbeat"}', qos=1).wait_for_publish(10)
+        source.close()
+        page.wait_text("1 new", "#held")
+        assert "Heartbeat" not in page.text("#trace")
+        page("Input.dispatchMouseEvent", type="mouseMoved", x=1, y=1)
+        page.wait_text("not taken: its type is Heartbeat, no stream names it", "#trace")
 
 
 def test_a_group_shows_its_versions_and_goes_back_after_saying_what_will_happen(deployed, page):
@@ -312,7 +331,7 @@ def test_a_key_is_asked_for_and_stays_in_the_tab(page):
         assert page.run("[document.cookie, localStorage.length, location.search]") == ["", 0, ""]
 
 
-def test_a_key_that_is_taken_away_is_said_and_a_viewer_is_told_which_key_it_takes(page, tmp_path):
+def test_a_key_that_is_taken_away_is_said_and_a_viewer_sees_fates_but_no_payloads(page, tmp_path):
     keys = [{"key": "boss", "role": "admin", "name": "ann"}, {"key": "look", "role": "viewer", "name": "wall"}]
     path = tmp_path / "keys.json"
     path.write_text(json.dumps({"keys": keys}))
@@ -322,7 +341,16 @@ def test_a_key_that_is_taken_away_is_said_and_a_viewer_is_told_which_key_it_take
         for key in "wrong", "look":
             page.wait_text("This cluster asks for a key")
             page.run(f"(() => {{ document.querySelector('form input').value = '{key}'; document.querySelector('form button').click(); }})()")
-            page.wait_text({"wrong": "This key is not known here", "look": "This takes the key of an operator"}[key], "main")
+            page.wait_text({"wrong": "This key is not known here", "look": "Waiting for the first input"}[key], "main")
+        Source(guarded.broker.port, ["in/0"]).publish(1).close()
+        page.wait_text("in/0", "#trace")
+        assert "SensorReading" not in page.text("#trace")
+        page.run("location.hash = '#/deploy/filters/p0'")
+        page.wait_text("Take the next inputs", "#try")
+        page.run("document.querySelector('#take').click()")
+        source = Source(guarded.broker.port, ["in/0"])
+        wait_until(lambda: source.publish(1) and "This takes the key of an operator" in page.text("#try"), 60, "the refusal")
+        source.close()
         path.write_text(json.dumps({"keys": keys[:1]}))
         guarded.coordinators[0].process.signal(signal.SIGHUP)
         page.wait_text("The key of this tab is refused", "#notice")
