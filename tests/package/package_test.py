@@ -2,6 +2,7 @@
 import json
 import os
 import pathlib
+import re
 import shutil
 import subprocess
 
@@ -70,8 +71,9 @@ def test_installed_started_upgraded_and_purged(tmp_path):
         machine.install(make_package(tmp_path, "0.1.0"))
         assert "event pipelines that do not stop" in machine("man", "perun") and "--state-dir" in machine("man", "perun")
         assert "_perun" in machine("bash", "-c", "source /usr/share/bash-completion/completions/perun && complete -p perun")
-        machine("systemctl", "enable", "--now", "perun-coordinator", "perun-worker")
-        wait_until(lambda: "ready" in machine.says("perun", "get", "workers"), 30, "the worker to be ready")
+        enable, look = re.findall(r"^(?:systemctl|perun) .*", (ROOT / "deploy/README.md").read_text(), re.M)
+        machine(*enable.split())
+        wait_until(lambda: "ready" in machine.says(*look.split()), 30, "the worker to be ready")
         assert machine("ps", "-o", "user=", "-C", "perun").split() == ["perun", "perun"]
         machine("sh", "-c", "echo 'worker-id: press-line' >>/etc/perun/worker.yaml && systemctl restart perun-worker")
         machine("sh", "-c", """echo '{"name":"g","pipelines":[{"name":"p","source":"stream A = B.from(mq, topic: \\"t\\")"}]}' >/tmp/g.json""")
@@ -85,6 +87,12 @@ def test_installed_started_upgraded_and_purged(tmp_path):
         assert "worker-id: press-line" in machine("cat", "/etc/perun/worker.yaml")
         wait_until(lambda: "Running" in machine.says("perun", "get", "pipelines"), 30, "the pipeline to run again")
         assert json.loads(machine("perun", "get", "groups", "-o", "json"))["pipeline_groups"][0]["version"] == 1
+
+        machine("systemctl", "stop", "perun-coordinator")
+        for command in re.findall(r"`(systemctl [^`]*)`", (ROOT / "docs/runbooks.md").read_text()):
+            _, verb, unit = command.split()
+            machine("systemctl", verb, unit)
+            assert machine.says("systemctl", "is-active", unit) == ("inactive\n" if verb == "stop" else "active\n"), command
 
         machine("dpkg", "--purge", "perun")
         assert machine.says("sh", "-c", "ls -d /etc/perun /var/lib/perun /usr/bin/perun; getent passwd perun; pgrep perun") == ""

@@ -63,6 +63,39 @@ def test_commands_and_flags_exist(page):
         assert not missing, f"{page.name}: {line}: no flag {missing}"
 
 
+# Each section that has a block of commands, and who types them. tests/process/runbooks_test.py has those in the sentences of the runbooks.
+TYPED_BY = {
+    "README.md": {"Two commands": "tests/run.py", "Five minutes by hand": "tests/process/docs_test.py"},
+    "deploy/README.md": {"deploy: perun as a service": "tests/package/package_test.py"},
+    "deploy/k8s/README.md": dict.fromkeys(["With Helm", "With kustomize", "Use it", "Change it"], "tests/process/kubernetes_test.py"),
+    "docker/README.md": {"A rule of your own in five minutes": "tests/e2e-compose/driver.py"},
+    "docs/api.md": {"API and command line": "tests/process/docs_test.py"},
+    "docs/guide.md": dict.fromkeys(["Try it without a broker", "Keep it right", "Put it to work"], "tests/process/cli_test.py"),
+    "docs/operating.md": {"Backup": "tests/process/backup_test.py", **dict.fromkeys(
+        ["Start", "Certificates", "Passwords of brokers and servers", "More coordinators, and fewer", "Watch", "Why did it not come out?"],
+        "tests/process/docs_test.py")},
+    "docs/vpl.md": {"10 Diagnostics": "tests/process/docs_test.py"},
+}
+COMMAND = re.compile(r"^ *(\$ |\./|(sudo|apt|cmake|curl|docker|helm|kubectl|mosquitto\w*|openssl|perun|systemctl) [a-z-])", re.M)
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
+def test_no_block_of_commands_is_without_a_test(page):
+    title, found = "", set()
+    for heading, block in re.findall(r"^#+ ([^\n]+)$|^ *```\w*\n(.*?)^ *```$", page.read_text(), re.M | re.S):
+        title = heading or title
+        found |= {title} if COMMAND.search(block) else set()
+    typists = TYPED_BY.get(page.relative_to(ROOT).as_posix(), {})
+    assert found == set(typists) and all((ROOT / typist).exists() for typist in typists.values())
+
+
+def test_a_diagnostic_is_shown_as_it_is_given(tmp_path):
+    command, answer = BLOCK.search(read(ROOT / "docs/vpl.md").split("\n## 10 Diagnostics\n")[1])[1].split("\n", 1)
+    (tmp_path / "rule.vpl").write_text('connector plant = mqtt(host: "localhost")\n' + answer.splitlines()[1].strip() + "\n")
+    done = subprocess.run([binary(), *command.split()[2:]], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode != 0 and done.stdout + done.stderr == answer, done
+
+
 def test_every_command_stands_in_the_contract():
     contract = (ROOT / "docs/api.md").read_text().split("\n## 8. Command line\n")[1].split("\n## ")[0]
     listed = re.findall(r"^  ([a-z]+) ", subprocess.run([binary(), "--help"], capture_output=True, text=True, timeout=60, check=True).stdout, re.M)

@@ -78,6 +78,25 @@ def test_kustomize_has_what_the_chart_has(chart, overlay):
     assert overlay("ha") == chart("--set", "existingSecret=perun"), f"{again}; or overlays/ha differs"
 
 
+def test_what_the_readme_installs_is_made_of_its_own_commands(tools, chart, overlay):
+    """No Kubernetes is here: they print what they would send to it."""
+    def made(command):
+        dry = command.replace("helm install", "helm template").replace("kubectl apply -k", "kubectl kustomize").split(" >")[0]
+        dry += " --dry-run=client -o yaml" if " create " in dry else ""
+        return objects(run("bash", "-ec", dry, cwd=ROOT, env={**os.environ, "PATH": f"{tools}:{os.environ['PATH']}"}))
+    text = (KUSTOMIZE / "README.md").read_text()
+    own, small, ha, secret, base = map(made, re.findall(r"^(?:helm|kubectl apply|kubectl create secret generic perun-).*", text, re.M))
+    assert own["StatefulSet", "perun-worker"]["spec"]["template"]["spec"]["containers"][0]["image"] == "registry.example.com/perun:0.1.0"
+    assert small["StatefulSet", "perun-coordinator"]["spec"]["replicas"] == 1
+    assert ha == overlay("ha") and base == overlay("single")
+    mounted = [v.get("secret", {}).get("secretName") for v in ha["StatefulSet", "perun-worker"]["spec"]["template"]["spec"]["volumes"]]
+    assert [name in mounted for _, name in secret] == [True]
+    service, port = re.search(r"kubectl port-forward service/(\S+) (\d+)", text).groups()
+    assert int(port) in [p["port"] for p in own["Service", service]["spec"]["ports"]]
+    name, key = re.search(r"kubectl get secret (\S+) -o jsonpath='{.data.(.+?)}'", text).groups()
+    assert key in {**own["Secret", name].get("data", {}), **own["Secret", name].get("stringData", {})}
+
+
 def test_a_setting_that_does_not_exist_is_refused_by_name(tools):
     done = subprocess.run([tools / "helm", "template", "perun", CHART, "--set", "coordinators.replica=3"], capture_output=True, text=True)
     assert done.returncode != 0 and "'replica' not allowed" in done.stderr, done
