@@ -29,6 +29,7 @@ parameters:
   after: {schema: Count, description: "`count` of the last answer"}
   consistency: {schema: {const: strong}, description: "the leader answers, after it has confirmed that it leads"}
   counters: {schema: boolean, description: also what pipelines have counted, each second}
+  members: {schema: boolean, description: also the coordinators, each second}
   ended: {schema: boolean, description: "the rest of `epoch`, which has ended here"}
   epoch: {schema: Count, description: "`epoch` of the last answer"}
   fate: {schema: {pattern: "^(out|no|skip|held|rejected|failed)(,(out|no|skip|held|rejected|failed))*$"}, description: only inputs of these fates}
@@ -347,6 +348,8 @@ schemas:
       cpu_cores: integer
       assigned_pipelines: {items: string}
       events_processed: integer
+      memory_used_bytes: integer
+      memory_limit_bytes: integer
       status_reason: {enum: worker_reason}
       status_since: Time
       flapping: boolean
@@ -515,6 +518,15 @@ schemas:
       active_pipeline_groups: integer
       total_events_processed: integer
       events_per_second: number
+      events_in: integer
+      events_out: integer
+      events_filtered: integer
+      errors: integer
+      rejected: integer
+      missing: integer
+      unaccounted: integer
+      repeated: integer
+      lost: integer
   PipelineMetrics:
     properties:
       pipeline_name: string
@@ -527,6 +539,7 @@ schemas:
       rejected: integer
       missing: integer
       unaccounted: integer
+      repeated: integer
       lost: integer
       sessions_lost: integer
       connector_health: {items: ConnectorHealth}
