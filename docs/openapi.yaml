@@ -293,8 +293,9 @@ schemas:
        migration_id: [string, "null"], current_version: [integer, "null"], limit_bytes: integer, retry_after_seconds: integer}
     optional: [diagnostics, pipeline, used_by, migration_id, current_version, limit_bytes, retry_after_seconds]
   Diagnostic:
-    properties: {code: string, severity: {enum: [error, warning, info]}, line: integer, column: integer, message: string, hint: string, pipeline: string}
-    optional: [code, hint, pipeline]
+    properties: {code: string, severity: {enum: [error, warning, info]}, line: integer, column: integer, end_column: integer, message: string, hint: string,
+      fix: {properties: {from: integer, to: integer, text: string}}, pipeline: string}
+    optional: [code, end_column, hint, fix, pipeline]
   Page: {properties: {total: integer, limit: integer, offset: integer, has_more: boolean}}
 
   # ---- health ----
@@ -411,7 +412,8 @@ schemas:
     operators: [{items: Operator}, "null"]}}
   Operator:
     properties:
-      {stream: string, operator: string, position: integer, events_in: integer, events_out: integer, partitions: integer, state_bytes: integer, evicted: integer, late: integer}
+      {stream: string, operator: string, position: integer, line: integer, events_in: integer, events_out: integer,
+       partitions: integer, state_bytes: integer, evicted: integer, late: integer}
   Standby: {properties: {worker_id: [string, "null"], in_sync: boolean, reason: [string, "null"]}}
   Rollout:
     properties:

@@ -20,11 +20,10 @@ export const title = ([group, name]) => (group ? `Edit ${group}/${name}` : 'Depl
 // ---- the steps beside the program ----
 const step = (mark, name, end, rest) => html`<section id="${name.toLowerCase()}"><h2>${icon(mark)}${name}<span class="end">${end}</span></h2>${rest}</section>`;
 const plain = text => text.replaceAll('`', '');
-const remedy = d => /did you mean `(.+?)`/.exec(d.hint || '')?.[1];
 
 function problem(d) {
-  const fix = remedy(d), hint = d.hint ? html`. <em>${fix ? `Use ${fix}` : plain(d.hint)}</em>` : '';
-  return html`<button type="button" data-line="${d.line}" data-column="${d.column}" data-fix="${fix || ''}">
+  const fix = d.fix?.text, hint = d.hint ? html`. <em>${fix ? `Use ${fix}` : plain(d.hint)}</em>` : '';
+  return html`<button type="button" data-line="${d.line}" data-column="${d.column}" data-end="${d.end_column || d.column}" data-fix="${fix || ''}">
     ${icon(d.severity === 'error' ? 'fail' : 'wait')}<span>Line ${d.line}: ${plain(d.message)}${hint}</span></button>`;
 }
 
@@ -73,8 +72,8 @@ export function mount(root, [group = '', name = '']) {
   // ---- what is seen ----
   const line = (text, i, d) => {
     if (!d) return html`<span class="ln" data-n="${i + 1}">${colour(text)}</span>`;
-    const chars = [...text], at = d.column - 1, word = /^\w+/.exec(chars.slice(at).join(''))?.[0] || chars[at] || '';
-    return html`<span class="ln ${d.severity}" data-n="${i + 1}">${colour(chars.slice(0, at).join(''))}<span class="at">${word}</span>${colour(chars.slice(at + word.length).join(''))}<span class="lens">${plain(d.message)}</span></span>`;
+    const chars = [...text], at = d.column - 1, end = (d.end_column || d.column + 1) - 1, word = chars.slice(at, end).join('');
+    return html`<span class="ln ${d.severity}" data-n="${i + 1}">${colour(chars.slice(0, at).join(''))}<span class="at">${word}</span>${colour(chars.slice(end).join(''))}<span class="lens">${plain(d.message)}</span></span>`;
   };
   const paint = () => {
     const marks = new Map();
@@ -171,10 +170,11 @@ export function mount(root, [group = '', name = '']) {
   };
 
   // ---- what is done ----
-  const repair = ({ line: row, column, fix }) => {
-    const at = source.value.split('\n').slice(0, row - 1).reduce((n, l) => n + l.length + 1, 0) + Number(column) - 1;
+  const repair = ({ line: row, column, end, fix }) => {
+    const lines = source.value.split('\n'), before = [...lines[row - 1] || ''].slice(0, column - 1).join('');        // columns count code points
+    const at = lines.slice(0, row - 1).reduce((n, l) => n + l.length + 1, 0) + before.length;
     source.focus();
-    source.setSelectionRange(at, at + (/^\w+/.exec(source.value.slice(at))?.[0].length || 0));
+    source.setSelectionRange(at, at + (end - column));
     if (fix) document.execCommand('insertText', false, fix);         // unlike a change of the value, it can be undone
   };
   const later = (work, ms) => { clearTimeout(due); due = setTimeout(work, ms); };

@@ -3,7 +3,7 @@ import { html, icon, render, rate, count, clock, $ } from './dom.js';
 import { state, watch, WORDS } from './store.js';
 import { get, send } from './api.js';
 import { colour } from './vpl.js';
-import { stories, tell } from './stories.js';
+import { about, stories, tell } from './stories.js';
 import { mount as trace, mark } from './trace.js';
 
 const RETRY_MS = 1000, LOOK_MS = 1000;
@@ -45,21 +45,21 @@ function head(p, { base, version, refused }) {
     ${p.state === 'run' || p.state === 'move' ? '' : cause(p)}`;
 }
 
-// Stream -> how many events came to it and left it, and at which operator the others stayed.
+// Line -> how many events came to its operators and left them, and at which one the others stayed.
 function flow(operators) {
-  const streams = new Map();
-  for (const { stream, operator, events_in, events_out } of operators) {
-    const known = streams.get(stream) || { in: events_in, steps: [] };
+  const lines = new Map();
+  for (const { line, operator, events_in, events_out } of operators) {
+    const known = lines.get(line) || { in: events_in, steps: [] };
     known.steps.push(`${operator}: ${count(events_in)} in, ${count(events_out)} out`);
-    streams.set(stream, Object.assign(known, { out: events_out }));
+    lines.set(line, Object.assign(known, { out: events_out }));
   }
-  return streams;
+  return lines;
 }
 const passage = f => f ? html`<span class="count" title="${f.steps.join('\n')}">${count(f.in)} in, ${count(f.out)} out</span>` : '';
 
 // `ended`: line -> how many of the last inputs end there
 const line = (text, number, { ended, flowing }) => html`<div><span>${number}</span><code>${colour(text)}</code>${
-  passage(flowing.get(/^stream\s+(\w+)/.exec(text)?.[1]))}${ended.has(number) ? mark(ended.get(number), number) : ''}</div>`;
+  passage(flowing.get(number))}${ended.has(number) ? mark(ended.get(number), number) : ''}</div>`;
 const program = (source, counts, problem) => html`<header><h2>Program</h2></header>${source === null ? html`<p class="empty pad">${problem || 'Reading …'}</p>` : html`<div class="code">
   ${source.replace(/\n$/, '').split('\n').map((text, i) => line(text, i + 1, counts))}</div>`}`;
 
@@ -70,11 +70,12 @@ export function mount(root, [group, name]) {
   render(root, html`<div id="head"></div><div class="two"><section class="panel" id="program"></section>
     <section class="panel" id="live"></section><section><h2>What happened to it</h2><ol class="brief" id="past"></ol></section></div>`);
 
+  const own = story => story.raw.find(e => /^group_/.test(e.kind) && (e.detail?.name || e.subject.id) === group);        // among those of other groups
   const isMine = s => s.path === path || s.moves?.some(m => m.path === path)
     || s.raw.some(e => e.detail?.group === group && e.detail?.pipeline === name)
-    || (/^group_/.test(s.kind) && (s.raw[0].detail?.name || s.raw[0].subject.id) === group);
+    || own(s);
   const past = story => {
-    const [a, b] = told(story, path);
+    const [a, b] = told(own(story) ? { ...story, text: about(own(story)), more: 0 } : story, path);
     return html`<li data-key="${story.key}"><time>${clock(story.at)}</time><span><b>${a}</b> ${b}</span></li>`;
   };
   const update = () => {

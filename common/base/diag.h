@@ -5,6 +5,7 @@
 #include <stdint.h>
 
 #include "common/base/macros.h"
+#include "common/base/text.h"
 
 enum diag_severity { DIAG_ERROR, DIAG_WARNING, DIAG_INFO };
 
@@ -14,6 +15,8 @@ struct diag {
     uint32_t file;            /* 0: the text itself; others are those that it takes in, numbered by who reads them */
     uint32_t line;            /* from 1 */
     uint32_t column;          /* from 1, in code points */
+    uint32_t end_column;      /* behind the word that begins there; 0: none does */
+    struct text fix;          /* a part of hint: what that word probably should be; empty: not known */
     char *message;            /* owned by the list */
     char *hint;               /* owned by the list, "" if there is none */
 };

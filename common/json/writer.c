@@ -269,8 +269,17 @@ void json_put_diag(struct json_writer *w, const struct diag *diag, const char *w
     json_field_cstr(w, "severity", diag_severity_name(diag->severity));
     json_field_u64(w, "line", diag->line);
     json_field_u64(w, "column", diag->column);
+    if (diag->end_column != 0) json_field_u64(w, "end_column", diag->end_column);
     json_field_cstr(w, "message", diag->message);
     if (diag->hint != NULL) json_field_cstr(w, "hint", diag->hint);
+    if (diag->fix.length > 0) {
+        json_put_key(w, "fix");
+        json_begin_object(w);
+        json_field_u64(w, "from", diag->column);
+        json_field_u64(w, "to", diag->end_column);
+        json_field_text(w, "text", diag->fix);
+        json_end_object(w);
+    }
     if (name != NULL) json_field_cstr(w, where, name);
     json_end_object(w);
 }

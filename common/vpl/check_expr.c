@@ -377,7 +377,7 @@ static const char *qualified_hint(struct checker *c, const struct scope *scope, 
         if (name.length <= q.length + 1 || name.data[q.length] != '_' || !text_equal(text_slice(name.data, q.length), q)) continue;
         struct text rest = text_slice(name.data + q.length + 1, name.length - q.length - 1);
         enum vpl_kind kind;
-        if (shape_get(scope->shape, rest, &kind)) return front_format(c->front, "did you mean `%.*s.%.*s`?", TEXT_ARGS(q), TEXT_ARGS(rest));
+        if (shape_get(scope->shape, rest, &kind)) return front_format(c->front, SUGGESTION_BEGIN "%.*s.%.*s`?", TEXT_ARGS(q), TEXT_ARGS(rest));
     }
     return NULL;
 }

@@ -50,7 +50,7 @@ int vpl_compile(struct program **out, struct text source, const struct vpl_optio
     struct front front = { .arena = { .block_bytes = FRONT_BLOCK_BYTES }, .source = source.data == NULL ? TEXT("") : source,
                            .options = options == NULL ? &defaults : options };
     struct program *program = compile(&front);
-    report_finish(&front, why);
+    report_finish(&front, source, why);
     arena_free(&front.arena);
     if (program == NULL) return ERR_INVALID;
     *out = program;

@@ -1,5 +1,6 @@
 #include "common/vpl/report.h"
 
+#include <ctype.h>
 #include <inttypes.h>
 
 #include "common/base/utf8.h"
@@ -96,13 +97,41 @@ void report(struct front *front, enum code code, struct position at, const char 
     front->findings_count++;
 }
 
-void report_finish(struct front *front, struct diag_list *why)
+static struct text line_of(struct text source, uint32_t line)
+{
+    for (uint32_t i = 1; i < line; i++) {
+        const char *end = source.length == 0 ? NULL : memchr(source.data, '\n', source.length);
+        if (end == NULL) return (struct text){ 0 };
+        source = text_slice(end + 1, source.length - (size_t)(end + 1 - source.data));
+    }
+    const char *end = source.length == 0 ? NULL : memchr(source.data, '\n', source.length);
+    size_t length = end == NULL ? source.length : (size_t)(end - source.data);
+    if (length > 0 && source.data[length - 1] == '\r') length--;
+    return text_slice(source.data, length);
+}
+
+/* For editors: where the word ends that `diag` points at, and what is suggested in its place. */
+static void mark_word(struct diag *diag, struct text source)
+{
+    struct text line = line_of(source, diag->line), hint = text_of(diag->hint), before = TEXT(SUGGESTION_BEGIN);
+    size_t at = 0, end;
+    for (uint32_t column = 1; column < diag->column && at < line.length; column++)
+        for (at++; at < line.length && ((uint8_t)line.data[at] & 0xC0) == 0x80;) at++;
+    for (end = at; end < line.length && (isalnum((uint8_t)line.data[end]) || line.data[end] == '_');) end++;
+    if (end == at) return;
+    diag->end_column = diag->column + (uint32_t)(end - at);
+    if (strncmp(hint.data, before.data, before.length) == 0) diag->fix = text_slice(hint.data + before.length, strcspn(hint.data + before.length, "`"));
+}
+
+void report_finish(struct front *front, struct text written, struct diag_list *why)
 {
     uint32_t errors = why->errors + front->errors;
     for (uint32_t i = 0; i < front->findings_count; i++) {
         const struct finding *found = &front->findings[i];
-        diag_add(why, codes[found->code].severity, codes[found->code].name, found->at.line, found->at.column, found->hint, "%s",
-                 found->message)->file = front_file(front, found->at);
+        struct diag *diag = diag_add(why, codes[found->code].severity, codes[found->code].name, found->at.line, found->at.column, found->hint, "%s",
+                                     found->message);
+        diag->file = front_file(front, found->at);
+        if (found->at.origin == 0) mark_word(diag, written);
     }
     why->errors = errors;
     why->dropped += front->dropped;
@@ -130,19 +159,6 @@ const char *front_format(struct front *front, const char *format, ...)
 
 #define EXCERPT_COLUMNS_MAX 100u         /* of a line; a longer one is shown around the caret */
 #define EXCERPT_BEFORE_MAX 60u           /* of these, in front of the caret */
-
-static struct text line_of(struct text source, uint32_t line)
-{
-    for (uint32_t i = 1; i < line; i++) {
-        const char *end = source.length == 0 ? NULL : memchr(source.data, '\n', source.length);
-        if (end == NULL) return (struct text){ 0 };
-        source = text_slice(end + 1, source.length - (size_t)(end + 1 - source.data));
-    }
-    const char *end = source.length == 0 ? NULL : memchr(source.data, '\n', source.length);
-    size_t length = end == NULL ? source.length : (size_t)(end - source.data);
-    if (length > 0 && source.data[length - 1] == '\r') length--;
-    return text_slice(source.data, length);
-}
 
 /* Characters that take two columns of a terminal, or none: the blocks that occur in strings and comments (Unicode 15, EastAsianWidth). */
 static const struct {
@@ -262,5 +278,5 @@ void suggest_offer(struct suggest *suggest, struct text candidate)
 const char *suggest_hint(struct front *front, const struct suggest *suggest, const char *otherwise)
 {
     if (suggest->nearest.best.length == 0) return otherwise;
-    return front_format(front, "did you mean `%.*s`?", TEXT_ARGS(suggest->nearest.best));
+    return front_format(front, SUGGESTION_BEGIN "%.*s`?", TEXT_ARGS(suggest->nearest.best));
 }

@@ -72,8 +72,8 @@ uint32_t front_file(const struct front *front, struct position at);
 /* "line 3", for a message at `from`; where that is another file "line 3 of lib.vpl". */
 const char *front_line(struct front *front, struct position at, struct position from);
 
-/* Moves what was found into `why`, by position. */
-void report_finish(struct front *front, struct diag_list *why);
+/* Moves what was found into `why`, by position. `written`: the source before expand_source. */
+void report_finish(struct front *front, struct text written, struct diag_list *why);
 
 #define PUSH(front, list, value) \
     ((list)->items = front_grow((front), (list)->items, (list)->count, sizeof *(list)->items), (list)->items[(list)->count++] = (value))
@@ -97,5 +97,6 @@ const char *suggest_habit(enum habit where, struct text word);
 
 struct suggest suggest_start(struct front *front, struct text wanted);
 void suggest_offer(struct suggest *suggest, struct text candidate);
+#define SUGGESTION_BEGIN "did you mean `"
 /* "did you mean `X`?", or `otherwise` if nothing is near. */
 const char *suggest_hint(struct front *front, const struct suggest *suggest, const char *otherwise);

@@ -403,7 +403,7 @@ def plant():
         cluster.add_mqtt_connector("gatehouse", port="9")
         for group, sources in PLANT.items():
             pipelines = [{"name": name, "source": source} for name, source in sources.items()]
-            assert cluster.api().post("pipeline-groups", {"name": group, "pipelines": pipelines}).status == 201
+            assert cluster.api().post("pipeline-groups?wait=0", {"name": group, "pipelines": pipelines}).status == 201
         source, is_over = Source(cluster.broker.port, []), threading.Event()
         speaker = threading.Thread(target=machines, args=(source.client, is_over))
         speaker.start()
@@ -454,6 +454,10 @@ def test_a_screen_reader_finds_its_way_through_a_plant_in_trouble(plant, page):
         assert [role for role, _, _ in parts if role in ("banner", "navigation", "main")] == ["banner", "navigation", "main"], screen
         if screen in ("", "pipelines"):
             assert any(role == "link" and name.startswith("ovens/cold") for role, name, _ in parts), screen
+        if screen == "p/audit/doors":
+            page.wait_text("Group audit was created", "#past")
+        if screen == "p/ovens/hot":
+            page.wait_text(" out", "#program .code > :nth-child(3) span.count")            # the line of its condition
         if screen == "pipelines":
             assert {("button", "all 7", "true"), ("button", "runs 6", "false"), ("columnheader", "Worker", None)} <= set(parts)
         page("Emulation.setDeviceMetricsOverride", width=360, height=700, deviceScaleFactor=1, mobile=False)

@@ -88,8 +88,9 @@ def test_check_answers_an_editor_in_json(tmp_path):
     assert done.returncode == 1 and done.stderr == b"", done
     answer = json.loads(done.stdout)
     assert answer == {"valid": False, "streams": 0, "statements": 0, "more": 0, "diagnostics": [
-        {"code": "W031", "severity": "warning", "line": 1, "column": 12, "message": "no source delivers `E`", "hint": "`E.from(...)`"},
-        {"code": "E021", "severity": "error", "line": 1, "column": 14, "message": "no operator `whree`", "hint": "did you mean `where`?"}]}
+        {"code": "W031", "severity": "warning", "line": 1, "column": 12, "end_column": 13, "message": "no source delivers `E`", "hint": "`E.from(...)`"},
+        {"code": "E021", "severity": "error", "line": 1, "column": 14, "end_column": 19, "message": "no operator `whree`", "hint": "did you mean `where`?",
+         "fix": {"from": 14, "to": 19, "text": "where"}}]}
     path.write_text(PROGRAM)
     done = perun("check", "--output", "json", path)
     answer = json.loads(done.stdout)

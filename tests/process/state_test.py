@@ -393,7 +393,8 @@ def test_operators_show_what_they_remember():
             return next((o for o in operators if o["stream"] == "Fives" and o["events_in"] == 12), None)
         shown = wait_until(window_of_fives, 10, "the numbers of the operator")
         assert shown.pop("state_bytes") > 0
-        assert shown == {"stream": "Fives", "operator": "window", "position": 1, "events_in": 12, "events_out": 2, "partitions": 1, "evicted": 0, "late": 0}
+        assert shown == {"stream": "Fives", "operator": "window", "position": 1, "line": 3, "events_in": 12, "events_out": 2,
+                         "partitions": 1, "evicted": 0, "late": 0}
         metrics = cluster.workers[0].api.get("/metrics").body.decode()
         assert 'perun_operator_events_out_total{group="g",pipeline="p",stream="Fives",operator="1 window"} 2\n' in metrics
         assert f"perun_worker_operators {cluster.api().get('pipelines/g/p').json['operators_total']}\n" in metrics

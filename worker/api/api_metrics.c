@@ -98,6 +98,7 @@ static void put_operators(struct json_writer *w, const struct host_view *pipelin
         json_field_text(w, "stream", operator.stream);
         json_field_cstr(w, "operator", operator.name);
         json_field_u64(w, "position", operator.position);
+        json_field_u64(w, "line", operator.line);
         json_field_u64(w, "events_in", operator.events_in);
         json_field_u64(w, "events_out", operator.events_out);
         json_field_u64(w, "partitions", operator.partitions);

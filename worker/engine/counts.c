@@ -137,6 +137,7 @@ struct pipeline_operator pipeline_operator(const struct pipeline *p, uint32_t in
 {
     const struct counting *counting = &p->counting[index];
     struct pipeline_operator operator = { .stream = p->program->streams[counting->stream].name, .name = "from" };
+    operator.line = p->program->streams[counting->stream].line;
     if (counting->is_merge) {
         operator.name = "merge";
         operator.events_out = shown(&p->merges[counting->stream].events_out);
@@ -145,6 +146,7 @@ struct pipeline_operator pipeline_operator(const struct pipeline *p, uint32_t in
         add_sources(p, counting, &operator);
     } else {
         operator.name = counting->stage->op->word;
+        if (counting->stage->op->line != 0) operator.line = counting->stage->op->line;
         operator.position = counting->stage->index + 1;
         add_stage(p, counting->stage, &operator);
     }

@@ -223,6 +223,7 @@ struct pipeline_operator {
     struct text stream;
     const char *name;                        /* "where", "window", ... */
     uint32_t position;                       /* in the chain of its stream, from 1; 0: its sources, or the conditions of its branches */
+    uint32_t line;                           /* of its word; of its stream if it has none */
     union {
         struct { uint64_t events_in, events_out, partitions, bytes, evicted, late; };        /* late: only `.from` has such events */
         uint64_t numbers[6];
