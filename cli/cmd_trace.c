@@ -1,6 +1,7 @@
 /* perun trace GROUP [PIPELINE]: inputs as they come, what becomes of each, and why; at the end the reasons with their numbers. A coordinator streams
  * that for each pipeline, wherever it runs; when it falls silent, the next one does. */
 #include <inttypes.h>
+#include <signal.h>
 #include <stdlib.h>
 #include <unistd.h>
 
@@ -61,7 +62,7 @@ struct trace {
 
 static void on_signal(void *arg, int signal_number)
 {
-    (void)signal_number;
+    if (signal_number == SIGINT && isatty(STDOUT_FILENO)) putchar('\n');         /* behind the ^C of the terminal */
     ((struct trace *)arg)->is_over = true;
 }
 
@@ -168,8 +169,8 @@ static void add_input(const struct traced *traced, const struct json *input)
     text_append_char(out, '\n');
 }
 
-/* Between the inputs. Beside JSON it goes to standard error. */
-PRINTF_LIKE(2, 3) static void say(const struct traced *traced, const char *format, ...)
+/* Between the inputs. Beside JSON it goes to standard error. `at` NULL: now. */
+PRINTF_LIKE(3, 4) static void say(const struct traced *traced, const char *at, const char *format, ...)
 {
     OWNED(text_builder) what = { 0 };
     char now[CLOCK_RFC3339_BYTES];
@@ -183,18 +184,19 @@ PRINTF_LIKE(2, 3) static void say(const struct traced *traced, const char *forma
         return;
     }
     clock_format_rfc3339((int64_t)clock_wall_ms(), now);
-    (void)begin_line(traced, now);
+    (void)begin_line(traced, at == NULL ? now : at);
     text_append_format(&traced->trace->lines, "-- %s --\n", text_builder_cstr(&what));
 }
 
 static void say_move(const struct traced *traced, const struct json *move)
 {
     char after[48] = "";
+    const char *at = json_text_or(move, "at", NULL);
     const char *why = json_text_or(move, "why", ""), *from = json_text_or(move, "from", ""), *to = json_text_or(move, "worker_id", "");
     if (json_is(json_get(move, "after_ms"), JSON_NUMBER)) (void)snprintf(after, sizeof after, " after %" PRIu64 " ms", json_u64_or(move, "after_ms", 0));
-    if (strcmp(why, "lost") == 0) say(traced, "%s was lost; runs on %s%s", from, to, after);
-    else if (strcmp(why, "moved") == 0) say(traced, "moved from %s; runs on %s%s", from, to, after);
-    else say(traced, "was started anew; runs on %s, version %" PRIu64, to, json_u64_or(move, "version", 0));
+    if (strcmp(why, "lost") == 0) say(traced, at, "%s was lost; runs on %s%s", from, to, after);
+    else if (strcmp(why, "moved") == 0) say(traced, at, "moved from %s; runs on %s%s", from, to, after);
+    else say(traced, at, "was started anew; runs on %s, version %" PRIu64, to, json_u64_or(move, "version", 0));
 }
 
 static void add_json(const struct traced *traced, struct text event, const struct json *data)
@@ -242,8 +244,8 @@ static void take_event(struct traced *traced, struct text event, const struct js
     if (client_is_json_output(trace->client)) add_json(traced, event, data);
     else if (text_is(event, "input")) add_input(traced, data);
     else if (text_is(event, "moved")) say_move(traced, data);
-    else if (text_is(event, "waiting")) say(traced, "%s", json_text_or(data, "text", ""));
-    else if (text_is(event, "running") && traced->worker != NULL) say(traced, "runs on %s", json_text_or(data, "worker_id", ""));
+    else if (text_is(event, "waiting")) say(traced, NULL, "%s", json_text_or(data, "text", ""));
+    else if (text_is(event, "running") && traced->worker != NULL) say(traced, NULL, "runs on %s", json_text_or(data, "worker_id", ""));
     if (text_is(event, "running") || text_is(event, "moved")) take_place(traced, data);
     trace->shown += text_is(event, "input");
     trace->is_other |= text_is(event, "end");                /* the group has other pipelines now, or replicas, or is gone */
@@ -305,7 +307,7 @@ static void on_done(void *arg, const struct http_response *response)
     } else if (is_refused && (response->status == 200 ? traced->received.length > 0 : response->status != 503 || is_last)) {
         fail(traced, response->status);
     } else if (!is_refused && !traced->is_interrupted) {
-        say(traced, "the coordinator does not answer; trying %s", servers > 1 ? "the others" : "again");
+        say(traced, NULL, "the coordinator does not answer; trying %s", servers > 1 ? "the others" : "again");
         trace->has_gap = traced->is_interrupted = true;
     }
 }

@@ -17,7 +17,7 @@ struct rates {                               /* zeroed is empty */
     struct rate *items;
     struct map by_name;                      /* "group/pipeline", and a worker's id -> one of items */
     struct rate all;
-    uint64_t lost, rejected;
+    uint64_t lost, rejected, repeated;
 };
 
 /* Asks for the counters of now. EXIT_DONE, or an exit code with the reason printed. */

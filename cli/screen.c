@@ -116,6 +116,8 @@ void screen_print(struct text text, FILE *out)
 
 static struct termios former;            /* of the terminal that keys come from */
 static bool has_former;
+static struct text_builder drawn;        /* the lines that the screen shows, */
+static size_t drawn_rows, drawn_columns; /* of this size */
 
 static void leave(void)
 {
@@ -147,6 +149,7 @@ void screen_open(void)
 void screen_close(void)
 {
     fflush(stdout);
+    text_builder_free(&drawn);
     leave();
 }
 
@@ -156,32 +159,48 @@ int screen_key(void)
     return has_former && read(STDIN_FILENO, &key, 1) == 1 ? key : 0;
 }
 
-/* Cleared first: behind a line of full width the cursor still stands on its last character. A text of the cluster may hold anything: nothing of
- * it reaches the terminal as a command. */
-static void append_line(struct text_builder *out, struct text line, size_t columns)
+static bool is_inside_letter(struct text line, size_t at) { return at < line.length && ((unsigned char)line.data[at] & 0xc0) == 0x80; }
+
+/* From the first cell that differs to the last one. A line that gets shorter is cleared first: behind one of full width the cursor still stands on its
+ * last character. */
+static void append_change(struct text_builder *out, size_t row, struct text old, struct text new)
 {
-    size_t used, bytes = screen_fit(line, columns, &used);
-    text_append_cstr(out, "\x1b[K");
-    for (size_t i = 0; i < bytes; i++) {
-        unsigned char byte = (unsigned char)line.data[i];
-        text_append_char(out, byte < 0x20 || byte == 0x7f ? '?' : (char)byte);
-    }
+    size_t same = 0, same_end = 0;
+    if (text_equal(old, new)) return;
+    while (same < old.length && same < new.length && old.data[same] == new.data[same]) same++;
+    while (same > 0 && is_inside_letter(new, same)) same--;
+    while (screen_width(old) == screen_width(new) && same + same_end < old.length && same + same_end < new.length &&
+           old.data[old.length - 1 - same_end] == new.data[new.length - 1 - same_end]) same_end++;
+    while (is_inside_letter(new, new.length - same_end)) same_end--;
+    text_append_format(out, "\x1b[%zu;%zuH%s", row + 1, screen_width(text_slice(new.data, same)) + 1, screen_width(new) < screen_width(old) ? "\x1b[K" : "");
+    text_append(out, text_slice(new.data + same, new.length - same_end - same));
 }
 
 void screen_draw(struct text picture)
 {
-    size_t rows, columns;
-    struct text line;
-    OWNED(text_builder) out = { 0 };
+    size_t rows, columns, used;
+    struct text line, old;
+    struct text_builder next = { 0 };
+    OWNED(text_builder) out = { 0 }, new = { 0 };
     screen_size(&rows, &columns);
-    text_append_cstr(&out, "\x1b[H");
-    size_t row = 0;
-    for (bool has_more = true; row < rows && has_more; row++) {
-        has_more = text_cut(picture, '\n', &line, &picture) && picture.length > 0;
-        if (row > 0) text_append_char(&out, '\n');
-        append_line(&out, line, columns);
+    if (rows != drawn_rows || columns != drawn_columns) {
+        text_append_cstr(&out, "\x1b[2J");
+        text_builder_clear(&drawn);
     }
-    if (row < rows) text_append_cstr(&out, "\n\x1b[J");
+    struct text before = text_of(text_builder_cstr(&drawn));
+    for (size_t row = 0; row < rows; row++) {
+        (void)text_cut(picture, '\n', &line, &picture);
+        (void)text_cut(before, '\n', &old, &before);
+        text_builder_clear(&new);
+        text_append(&new, text_slice(line.data, screen_fit(line, columns, &used)));
+        screen_make_harmless(&new);
+        append_change(&out, row, old, text_of(text_builder_cstr(&new)));
+        text_append_format(&next, "%s\n", text_builder_cstr(&new));
+    }
+    text_builder_free(&drawn);
+    drawn = next;
+    drawn_rows = rows;
+    drawn_columns = columns;
     fputs(text_builder_cstr(&out), stdout);
     fflush(stdout);
 }

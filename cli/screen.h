@@ -29,5 +29,5 @@ void screen_open(void);
 void screen_close(void);
 /* The next key that somebody has typed; 0: none. */
 int screen_key(void);
-/* Draws the lines of `picture`, as many and as much of each as there is room for. */
+/* Draws the lines of `picture`, as many and as much of each as there is room for. Only what has changed is written. */
 void screen_draw(struct text picture);

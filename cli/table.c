@@ -50,9 +50,9 @@ static size_t last_shown(const struct table *table)
     return column;
 }
 
-void table_append_some(const struct table *table, struct text_builder *out, size_t lines_max)
+void table_append(const struct table *table, struct text_builder *out)
 {
-    size_t rows = table_rows(table), shown = rows + 1 <= lines_max ? rows : lines_max - 2, cells = (shown + 1) * table->columns;
+    size_t cells = (table_rows(table) + 1) * table->columns;
     size_t last = last_shown(table), *widths = mem_zalloc_array(table->columns, sizeof *widths);
     for (size_t i = 0; i < cells; i++) {
         size_t width = cell_width(table->cells[i]);
@@ -66,13 +66,7 @@ void table_append_some(const struct table *table, struct text_builder *out, size
         for (size_t n = 0; n < padding; n++) text_append_char(out, ' ');
         if (column + 1 == table->columns) text_append_char(out, '\n');
     }
-    if (shown < rows) text_append_format(out, "  and %zu more\n", rows - shown);
     free(widths);
-}
-
-void table_append(const struct table *table, struct text_builder *out)
-{
-    table_append_some(table, out, SIZE_MAX);
 }
 
 static bool fits(struct text rows, size_t columns)

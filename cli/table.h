@@ -17,7 +17,5 @@ void table_open(struct table *table, const char *header);
 void table_cell(struct table *table, const char *format, ...) PRINTF_LIKE(2, 3);
 void table_print(const struct table *table, FILE *out);
 void table_append(const struct table *table, struct text_builder *out);
-/* The same in so many lines at most, 2 or more, the last of which then says how many rows are left out. */
-void table_append_some(const struct table *table, struct text_builder *out, size_t lines_max);
 size_t table_rows(const struct table *table);              /* without the header */
 void table_free(struct table *table);

@@ -411,7 +411,9 @@ schemas:
     operators: [{items: Operator}, "null"]}}
   Operator:
     properties:
-      {stream: string, operator: string, position: integer, events_in: integer, events_out: integer, partitions: integer, state_bytes: integer, evicted: integer, late: integer}
+      {stream: string, operator: string, position: integer, condition: string, events_in: integer, events_out: integer, partitions: integer, state_bytes: integer,
+       evicted: integer, late: integer}
+    optional: [condition]
   Standby: {properties: {worker_id: [string, "null"], in_sync: boolean, reason: [string, "null"]}}
   Rollout:
     properties:

@@ -87,6 +87,7 @@ static void put_move(const struct trace *trace, const struct instance *instance,
     const struct migration *move = move_to(control, instance, epoch);
     const struct worker *former = control_worker(control, trace->worker);
     bool is_lost = (move != NULL && move->reason == MOVE_FAILOVER) || (former != NULL && worker_is_lost(former));
+    json_field_time(w, "at", move == NULL ? instance->since_ms : move->created_at_ms);
     json_field_cstr(w, "from", trace->worker);
     json_field_cstr(w, "why", is_lost ? "lost" : strcmp(worker, trace->worker) == 0 ? "restarted" : "moved");
     if (move == NULL || move->finished_at_ms < move->created_at_ms) json_field_null(w, "after_ms");

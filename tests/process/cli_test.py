@@ -5,14 +5,13 @@ import os
 import pathlib
 import pty
 import re
-import signal
 import socket
 import struct
 import subprocess
 import termios
 import threading
 
-from tests.harness.cluster import Cluster, binary
+from tests.harness.cluster import binary
 from tests.harness.load import Source
 from tests.harness.process import Process, free_port, wait_until
 from tests.process.conftest import deploy_filters, filter_program
@@ -337,119 +336,18 @@ def test_the_next_server_is_tried_when_one_is_down(cluster):
     cluster.coordinators[0].kill()
     wait_until(lambda: cluster.leader() is not None, 10, "a leader")
     assert perun(cluster, "get", "workers").returncode == 0
-    wait_until(lambda: "coordinators: 1 UNREACHABLE" in perun(cluster, "top", "--once").stdout, 10, "top to say which one is down")
+    wait_until(lambda: "Coordinators  1 UNREACHABLE" in perun(cluster, "top", "--once").stdout, 10, "top to say which one is down")
     rows = [line.split()[:4] for line in perun(cluster, "get", "members").stdout.split("\n")[1:4]]
     assert rows[0] == ["1", "voter", "false", "UNREACHABLE"] and sorted(r[2] for r in rows) == ["false", "false", "true"], rows
 
 
-def read_until(terminal, text, seen=b""):
-    """What a program writes to its terminal until `text` has come after `seen`."""
-    while text not in seen:
-        seen += os.read(terminal, 65536)
-    return seen
-
-
-LEFT = b"\x1b[?25h\x1b[?1049l"                                         # the shell's screen is back
-
-
-def read_after_top(terminal, text):
-    """What comes behind its last picture, until `text` is there: all of it may be read at once."""
-    seen = read_until(terminal, LEFT)
-    return read_until(terminal, text, seen[seen.index(LEFT) + len(LEFT):])
-
-
-def test_top_ends_by_q_and_leaves_the_terminal_as_it_was(single):
-    ours, theirs = pty.openpty()
-    before = termios.tcgetattr(theirs)
-    for ending, exit_code in ((lambda top: os.write(ours, b"xq"), 0), (lambda top: top.send_signal(signal.SIGINT), -signal.SIGINT)):
-        top = subprocess.Popen([binary(), "top", "--server", single.peer_urls[0]], stdin=theirs, stdout=theirs, stderr=theirs)
-        read_until(ours, b"pipelines run")
-        assert termios.tcgetattr(theirs) != before                     # a key is not shown, and needs no return
-        ending(top)
-        assert b"xq" not in read_until(ours, LEFT) and top.wait(20) == exit_code
-        assert termios.tcgetattr(theirs) == before
-    os.close(ours)
-    os.close(theirs)
-
-
-def test_top_shows_rates_finds_and_holds_in_a_narrow_window(single):
-    pairs = deploy_filters(single)
-    source = Source(single.broker.port, list(pairs)).start(50)
-    ours, theirs = pty.openpty()
-    fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, 40, 0, 0))
-    top = subprocess.Popen([binary(), "top", "--interval", "0.2", "--server", single.peer_urls[0]], stdin=theirs, stdout=theirs, stderr=theirs,
-                           env={**os.environ, "LC_ALL": "C"})
-    os.close(theirs)
-    seen = read_until(ours, b"#")                                      # a worker's share, as soon as there are rates
-    below = read_until(ours, b"AGO", seen[seen.index(b"#"):])          # a picture may come in pieces
-    assert re.search(rb"RUNNING +IN/S +OUT/S *\r", below) and b"COORDINATOR" not in seen
-    os.write(ours, b"/p1\n")
-    found = read_until(ours, b"shown: p1")
-    picture = read_until(ours, b"AGO", found[found.rindex(b"shown: p1"):])
-    assert b"filters/p1" in picture and b"filters/p0" not in picture
-    os.write(ours, b"p")
-    read_until(ours, b"p go on")
-    os.write(ours, b"p\x1b[B")                                         # the only one that is shown
-    read_until(ours, b"filters/p1 <")
-    os.write(ours, b"\r")
-    assert b"sums up" in read_after_top(ours, b"sums up")              # perun trace has taken over
-    top.send_signal(signal.SIGINT)
-    assert b" shown" in read_until(ours, b" shown") and top.wait(20) == 0
-    os.close(ours)
-    source.close()
-
-
-def test_top_tells_a_loss_as_one_sentence():
-    with Cluster(coordinators=1, workers=2) as cluster:
-        deploy_filters(cluster, 12)
-        had = sum(place[0] == "w2" for place in cluster.placements().values())
-        cluster.worker("w2").kill()
-        sentence = rf"\nw2 lost \d+ s ago: connection closed by peer; {had} of its {had} pipelines ran elsewhere after \d+ ms\n"
-        shown = wait_until(lambda: re.search(sentence, perun(cluster, "top").stdout), 30, "the loss to be told").string
-        news = shown.split("JUST NOW\n")[1]
-        assert re.match(r"\d+ s +worker w2 lost: connection closed by peer\n", news) and "group filters created" in news, shown
-
-
-def test_top_moves_the_chosen_pipeline(single):
-    deploy_filters(single)
-    ours, theirs = pty.openpty()
-    top = subprocess.Popen([binary(), "top", "--interval", "0.2", "--server", single.peer_urls[0]], stdin=theirs, stdout=theirs, stderr=theirs)
-    os.close(theirs)
-    read_until(ours, b"filters/p0")
-    os.write(ours, b"\x1b[Bm")
-    read_until(ours, b"to worker: _")
-    os.write(ours, b"w8\x7f9\n")
-    assert b"w9" in read_after_top(ours, b"w9") and top.wait(20) == 1  # perun migrate: there is none
-    os.close(ours)
-
-
-def test_top_redraws_what_fits_in_place(single):
-    """30 pipelines and a window of 12 lines: nothing scrolls, what does not run stands first, and the shell's screen comes back."""
-    single.add_mqtt_connector()
-    pipelines = [{"name": f"p{n}", "source": filter_program(f"a/{n}", f"b/{n}")} for n in range(30)]
-    assert single.api().post("pipeline-groups", {"name": "g", "pipelines": pipelines}).json["status"] == "running"
-    homeless = {"name": "h", "pipelines": [{**pipelines[0], "worker_selector": {"zone": "none"}}]}
-    assert single.api().put("pipeline-groups/h?wait=0", homeless).status == 201
-    ours, theirs = pty.openpty()
-    fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 12, 60, 0, 0))
-    top = subprocess.Popen([binary(), "top", "--interval", "0.1", "--server", single.peer_urls[0]], stdout=theirs, stderr=theirs)
-    os.close(theirs)
-    seen = b""
-    while seen.count(b"\x1b[H") < 4:
-        seen += os.read(ours, 65536)
-    entered, *pictures = seen.decode().split("\x1b[H")
-    assert entered == "\x1b[?1049h\x1b[?25l"
-    for picture in pictures[:3]:
-        lines = re.sub(r"\x1b\[[KJ]", "", picture).split("\r\n")
-        assert len(lines) <= 12 and max(len(line) for line in lines) <= 60, lines
-        assert lines[0].startswith("perun: 30 of 31 pipelines run") and lines[3].startswith("NOT RUNNING") and lines[4].startswith("h/p0 "), lines
-        assert any(re.fullmatch(r"  and \d+ more", line) for line in lines), lines
-    single.coordinators[0].process.terminate()
-    seen = read_until(ours, b"perun: no coordinator reachable")
-    assert b"pipelines run" in read_until(ours, b"pipelines run", seen[seen.rindex(b"perun: no coordinator"):])       # the last picture stays
-    top.send_signal(signal.SIGINT)
-    assert read_until(ours, LEFT) and top.wait(20) == -signal.SIGINT
-    os.close(ours)
+def test_the_manual_page_has_every_flag_of_every_command():
+    page = subprocess.run([pathlib.Path(__file__).resolve().parents[2] / "deploy/manual", binary()], capture_output=True, text=True, check=True).stdout
+    parts = dict(part.split("\n", 1) for part in page.replace("\\-", "-").split("\n.SS perun ")[1:])
+    assert list(parts) == re.findall(r"^  ([a-z]+) ", perun(None, "--help").stdout, re.M) and "trace" in parts
+    for command, part in parts.items():
+        flags = re.findall(r"^  (--.*?)  ", perun(None, command, "--help").stdout, re.M)
+        assert re.findall(r"^\.TP\n\.B (--.*)$", part, re.M) == flags and (flags or command == "completion"), command
 
 
 def test_help_version_and_completion(single):

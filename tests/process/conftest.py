@@ -1,3 +1,4 @@
+import os
 import pathlib
 import sys
 
@@ -9,6 +10,13 @@ from tests.harness.guard import children_are_sound, pytest_runtest_protocol     
 
 GROUP_TOPICS = 4
 GRACE = ["--reconnect-grace", "60"]    # seconds that the workers of a dead coordinator have to find another, which may only be starting
+
+
+def read_until(terminal, text, seen=b""):
+    """What a program writes to its terminal until `text` has come after `seen`."""
+    while text not in seen:
+        seen += os.read(terminal, 65536)
+    return seen
 
 
 def filter_program(topic_in, topic_out):

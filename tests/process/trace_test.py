@@ -15,7 +15,8 @@ import pytest
 from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
-from tests.process.cli_test import perun, read_until
+from tests.process.cli_test import perun
+from tests.process.conftest import read_until
 from tests.process.state_test import deploy, place
 
 PROGRAM = """stream Hot = Reading.from(mq, topic: "in/+")

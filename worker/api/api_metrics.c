@@ -4,6 +4,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/version.h"
+#include "common/vpl/program.h"
 #include "worker/api/call.h"
 
 #define LAG_MS_MAX 5000u                 /* a loop this late is taken for hung */
@@ -87,6 +88,13 @@ void worker_api_metrics(struct call *call)
     call_count(call, 200);
     call_free(call);
 }
+static void put_condition(struct json_writer *w, const struct pipeline_operator *operator)
+{
+    OWNED(text_builder) condition = { 0 };
+    for (uint32_t i = 0; i < operator->clauses_count; i++)
+        text_append_format(&condition, "%s%.*s", i == 0 ? "" : " and ", TEXT_ARGS(operator->clauses[i].text));
+    if (condition.length > 0) json_field_text(w, "condition", text_builder_view(&condition));
+}
 static void put_operators(struct json_writer *w, const struct host_view *pipeline)
 {
     uint32_t count = pipeline->pipeline == NULL ? 0 : pipeline_operators_count(pipeline->pipeline);
@@ -98,6 +106,7 @@ static void put_operators(struct json_writer *w, const struct host_view *pipelin
         json_field_text(w, "stream", operator.stream);
         json_field_cstr(w, "operator", operator.name);
         json_field_u64(w, "position", operator.position);
+        put_condition(w, &operator);
         json_field_u64(w, "events_in", operator.events_in);
         json_field_u64(w, "events_out", operator.events_out);
         json_field_u64(w, "partitions", operator.partitions);

@@ -145,6 +145,8 @@ struct pipeline_operator pipeline_operator(const struct pipeline *p, uint32_t in
         add_sources(p, counting, &operator);
     } else {
         operator.name = counting->stage->op->word;
+        operator.clauses = counting->stage->op->clauses;
+        operator.clauses_count = counting->stage->op->clauses_count;
         operator.position = counting->stage->index + 1;
         add_stage(p, counting->stage, &operator);
     }

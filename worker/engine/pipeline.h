@@ -223,6 +223,8 @@ struct pipeline_operator {
     struct text stream;
     const char *name;                        /* "where", "window", ... */
     uint32_t position;                       /* in the chain of its stream, from 1; 0: its sources, or the conditions of its branches */
+    const struct program_clause *clauses;    /* of a condition, the parts between its `and`; see vpl_options.has_clauses */
+    uint32_t clauses_count;
     union {
         struct { uint64_t events_in, events_out, partitions, bytes, evicted, late; };        /* late: only `.from` has such events */
         uint64_t numbers[6];

@@ -1,0 +1,117 @@
+#include "cli/news.h"
+
+#include <inttypes.h>
+
+#include "cli/history.h"
+#include "common/base/clock.h"
+
+static int64_t time_of(const char *at)
+{
+    int64_t at_ms;
+    return clock_parse_time(text_of(at), 0, &at_ms) == 0 ? at_ms : 0;
+}
+
+int64_t news_age_ms(const char *at)
+{
+    return time_of(at) == 0 ? INT64_MAX : (int64_t)clock_wall_ms() - time_of(at);
+}
+
+void news_append_age(struct text_builder *out, const char *at)
+{
+    int64_t passed_s = news_age_ms(at) / 1000;
+    if (passed_s < 100) text_append_format(out, "%" PRId64 " s", passed_s < 0 ? 0 : passed_s);
+    else if (passed_s < 6000) text_append_format(out, "%" PRId64 " m", passed_s / 60);
+    else text_append_format(out, "%" PRId64 " h", passed_s / 3600);
+}
+
+static bool is_kind(const struct json *event, const char *kind) { return strcmp(json_text_or(event, "kind", ""), kind) == 0; }
+static const char *detail(const struct json *event, const char *key) { return json_text_or(json_get(event, "detail"), key, ""); }
+static const char *subject(const struct json *event) { return json_text_or(json_get(event, "subject"), "id", ""); }
+static bool is_failover(const struct json *event) { return is_kind(event, "migration_completed") && strcmp(detail(event, "reason"), "failover") == 0; }
+
+bool news_is_news(const struct json *event)
+{
+    static const char *const steps[] = { "placement_assigned", "placement_running", "migration_started", "standby_in_sync", "worker_unhealthy" };
+    for (size_t i = 0; i < ARRAY_COUNT(steps); i++)
+        if (is_kind(event, steps[i])) return false;
+    return !is_failover(event);
+}
+
+/* ---- a loss ---- */
+static uint64_t pipelines_of(const struct news_loss *loss) { return json_u64_or(json_get(loss->event, "detail"), "pipelines", 0); }
+
+void news_count_move(void *arg, const struct json *event)
+{
+    struct news_loss *loss = arg;
+    if (!is_failover(event) || strcmp(detail(event, "source_worker"), subject(loss->event)) != 0 || loss->moved == pipelines_of(loss)) return;
+    loss->moved++;
+    loss->after_ms = time_of(json_text_or(event, "at", "")) - time_of(json_text_or(loss->event, "at", ""));
+}
+
+void news_append_loss(struct text_builder *out, const struct news_loss *loss)
+{
+    uint64_t had = pipelines_of(loss);
+    text_append_format(out, ": %s; ", json_text_or(loss->event, "why", ""));
+    if (had == 0) text_append_cstr(out, "it had no pipelines");
+    else if (loss->moved < had) text_append_format(out, "%" PRIu64 " of its %" PRIu64 " pipelines run elsewhere", loss->moved, had);
+    else if (had == 1) text_append_cstr(out, "its pipeline ran elsewhere");
+    else text_append_format(out, "its %" PRIu64 " pipelines ran elsewhere", had);
+    if (loss->moved > 0) text_append_format(out, " after %" PRId64 " ms", loss->after_ms);
+}
+
+/* ---- sentences ---- */
+static const struct sentence {
+    const char *kind, *before, *behind;      /* its subject */
+} sentences[] = {
+    { "worker_registered", "", "joined" }, { "worker_recovered", "", "is back" }, { "worker_removed", "", "was removed" },
+    { "worker_dead", "", "has been away too long and counts as dead" }, { "worker_draining", "", "is being emptied" }, { "worker_drained", "", "is empty" },
+    { "worker_undrained", "", "takes pipelines again" }, { "worker_flapping", "", "is lost again and again" }, { "worker_stable", "", "is stable again" },
+    { "group_created", "Group ", "was created" }, { "group_updated", "Group ", "was changed" }, { "group_deleted", "Group ", "was deleted" },
+    { "group_rolled_back", "Group ", "went back to its last good version" }, { "connector_created", "Connector ", "was added" },
+    { "connector_updated", "Connector ", "was changed" }, { "connector_deleted", "Connector ", "was deleted" },
+    { "leader_changed", "Coordinator ", "leads now" }, { "member_added", "Coordinator ", "belongs to the cluster" },
+    { "member_promoted", "Coordinator ", "votes now" }, { "member_removed", "Coordinator ", "was removed" }, { "placement_waiting", "", "waits" },
+    { "placement_failed", "", "failed" }, { "placement_quarantined", "", "is in quarantine" }, { "placement_released", "", "is out of quarantine" },
+    { "session_lost", "", "may have lost inputs" }, { "state_lost", "", "began anew" }, { "standby_failed", "", "goes on without a standby" },
+};
+
+static void append_move(struct text_builder *out, const struct json *event)
+{
+    const char *from = detail(event, "source_worker"), *reason = detail(event, "reason");
+    text_append_format(out, "%s/%s moved%s%s to %s: %s, %" PRIu64 " ms", detail(event, "group"), detail(event, "pipeline"), *from == '\0' ? "" : " from ", from,
+                       detail(event, "target_worker"), strcmp(reason, "manual") == 0 ? "asked for" : reason,
+                       json_u64_or(json_get(event, "detail"), "elapsed_ms", 0));
+}
+
+static void append_other(struct text_builder *out, const struct json *event)
+{
+    OWNED(text_builder) why = { 0 };
+    const struct sentence *sentence = sentences, *end = sentences + ARRAY_COUNT(sentences);
+    const char *actor = json_text_or(event, "actor", "system");
+    while (sentence < end && !is_kind(event, sentence->kind)) sentence++;
+    if (sentence < end) {
+        text_append_format(out, "%s%s %s", sentence->before, *detail(event, "name") == '\0' ? subject(event) : detail(event, "name"), sentence->behind);
+    } else {
+        history_append_subject(out, event);
+        text_append_cstr(out, ", ");
+        for (const char *at = json_text_or(event, "kind", ""); *at != '\0'; at++) text_append_char(out, *at == '_' ? ' ' : *at);
+    }
+    if (strcmp(actor, "system") != 0 && strcmp(actor, "anonymous") != 0 && !text_starts_with(text_of(actor), "worker:"))
+        text_append_format(out, " by %s", actor);
+    history_append_why(&why, event);
+    if (why.length > 0) text_append_format(out, ": %s", text_builder_cstr(&why));
+}
+
+void news_append(struct text_builder *out, const struct json *event)
+{
+    if (is_kind(event, "worker_lost")) {
+        struct news_loss loss = { .event = event };
+        for (const struct json *later = json_next(event); later != NULL; later = json_next(later)) news_count_move(&loss, later);
+        text_append_format(out, "%s was lost", subject(event));
+        news_append_loss(out, &loss);
+    } else if (is_kind(event, "migration_completed")) {
+        append_move(out, event);
+    } else {
+        append_other(out, event);
+    }
+}
