@@ -81,7 +81,8 @@ bool command_words_help(const char *command, int argc, char **argv)
 {
     const struct command_row *row = find_row(command);
     if (argc == 0 || !is_help(argv[0])) return false;
-    printf("usage: perun %s %s\n%s\n\n'perun %s WORD --help' lists the flags of one of them.\n", command, row->arguments, row->summary, command);
+    printf("usage: perun %s %s\n%s\n", command, row->arguments, row->summary);
+    if (strcmp(command, "completion") != 0) printf("\n'perun %s WORD --help' lists the flags of one of them.\n", command);
     return true;
 }
 

@@ -344,10 +344,11 @@ def test_the_next_server_is_tried_when_one_is_down(cluster):
 def test_the_manual_page_has_every_flag_of_every_command():
     page = subprocess.run([pathlib.Path(__file__).resolve().parents[2] / "deploy/manual", binary()], capture_output=True, text=True, check=True).stdout
     parts = dict(part.split("\n", 1) for part in page.replace("\\-", "-").split("\n.SS perun ")[1:])
-    assert list(parts) == re.findall(r"^  ([a-z]+) ", perun(None, "--help").stdout, re.M) and "trace" in parts
+    assert [name for name in parts if " " not in name] == re.findall(r"^  ([a-z]+) ", perun(None, "--help").stdout, re.M)
+    assert "--with-secrets" in parts["backup save"] and "--spare" in parts["members add"]
     for command, part in parts.items():
-        flags = re.findall(r"^  (--.*?)  ", perun(None, command, "--help").stdout, re.M)
-        assert re.findall(r"^\.TP\n\.B (--.*)$", part, re.M) == flags and (flags or command == "completion"), command
+        flags = re.findall(r"^  (--.*?)  ", perun(None, *command.split(), "--help").stdout, re.M)
+        assert re.findall(r"^\.TP\n\.B (--.*)$", part, re.M) == flags and (flags or command in ("completion", "members", "backup")), command
 
 
 def test_help_version_and_completion(single):
