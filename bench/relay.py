@@ -5,6 +5,7 @@ and processor time of the relay and of the broker for each message. Then the add
 on a mosquitto with its default settings, and perun against a stub broker that only counts (there perun is the bottleneck)."""
 import os
 import pathlib
+import re
 import subprocess
 import tempfile
 import threading
@@ -12,7 +13,7 @@ import time
 
 from bench.cluster import quantile
 from tests.drills.ledger import Load
-from tests.harness.cluster import Broker, binary
+from tests.harness.cluster import Broker, Cluster, binary
 from tests.harness.process import Process
 
 PAYLOAD_BYTES = 150
@@ -160,6 +161,39 @@ def against_stub(folder, qos, count, name="", inflight=None, brokers=1, style=()
              "gate_minimum": None if style else GATES_PER_CORE[qos]}]
 
 
+TRACED = {"filter": "", "state": ".partition_by(seq % 5000).changed(seq)"}       # what it remembers is copied for each input that is explained
+
+
+def instructions(name, count, is_traced):
+    """Of the thread that runs the pipeline, for so many inputs."""
+    with Cluster(coordinators=1, workers=1, broker=False) as cluster:
+        worker = cluster.workers[0]
+        worker.process.stop()
+        worker.prefix = ["valgrind", "-q", "--tool=callgrind", "--separate-threads=yes", f"--callgrind-out-file={cluster.folder}/counted"]
+        worker.start()
+        cluster.wait_workers_ready()
+        stub = Process("stub", [tool("bench_relay"), "stub", 1, count], cluster.folder).start()
+        source = stub_program([int(stub.wait_line("port=", 5).split("=")[1])], 1, 100).replace(".to(", TRACED[name] + ".to(")
+        assert cluster.api().put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": source}]}).status == 201
+        trace = Process("trace", [binary(), "trace", "g", "--server", cluster.peer_urls[0]], cluster.folder)
+        if is_traced:
+            trace.start().wait_line("in/0", 60)
+        stub.wait_line("seconds=", 600)
+        trace.stop()
+        stub.stop()
+        worker.process.terminate(60)
+        texts = [path.read_text() for path in cluster.folder.glob("counted-*")]
+        return max(int(re.search(r"^totals: (\d+)", text, re.M)[1]) for text in texts if "lane_take" in text)
+
+
+def tracing(name, count):
+    """Instructions, since a few in a hundred are lost in the noise of times. It is an upper bound: under valgrind far fewer inputs come in a second, and as
+    many of them are explained."""
+    plain, traced = (instructions(name, count, is_traced) for is_traced in (False, True))
+    return [{"name": f"trace.{name}.instructions_per_message", "value": plain / count, "unit": "1", "n": count},
+            {"name": f"trace.{name}.more_while_traced", "value": (traced / plain - 1) * 100, "unit": "%", "n": count, "gate": 3}]
+
+
 def run(quick):
     rows, seconds = [], 2.0 if quick else 8.0
     with tempfile.TemporaryDirectory(prefix="perun-") as folder:
@@ -175,4 +209,7 @@ def run(quick):
         rows += against_stub(folder, 0, count) + against_stub(folder, 1, count) + against_stub(folder, 1, count, "_brokers_4", brokers=4)
         rows += against_stub(folder, 2, count) + against_stub(folder, 2, count, "_inputs_1", inputs=1)
         rows += against_stub(folder, 1, count, "_inflight_100", inflight=100) + against_stub(folder, 1, count // 4, "_each", style=["each"])
+    print("  while it is traced", flush=True)
+    for name in TRACED:
+        rows += tracing(name, 200_000 if quick else 1_000_000)
     return rows

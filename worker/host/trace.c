@@ -8,7 +8,10 @@
 /* At most so many inputs a second, and a part of the thread's time: an input that costs much is followed by a long pause. */
 #define EVERY_NS 50000000u
 #define BURST_NS UINT64_C(1000000000)
-#define PAUSES 50u                       /* 2 %, and with the answers of the control loop less than 3 % */
+#define PAUSES 50u                       /* 2 % */
+#define PAUSES_OF_MUCH 200u              /* a copy of much state also drives the pipeline's own out of the caches */
+#define MUCH_BYTES (1u << 15)
+#define BEHIND_NS_MAX (2 * BURST_NS)
 #define PAYLOAD_BYTES_MAX 400u
 #define STATE_BYTES_MAX (1u << 20)       /* more takes too long to be copied between two inputs */
 
@@ -63,7 +66,9 @@ int tracer_start(struct instance *instance)
 }
 
 /* ---- one input ----------------------------------------------------------------------------------------------------------- */
-/* False: another one's turn comes later. */
+static bool has_turn(const struct tracer *t, uint64_t now_ns) { return t->free_ns <= now_ns + BURST_NS; }
+
+/* False: nobody looks any more. */
 static bool is_wanted(struct instance *instance, uint64_t now_ns)
 {
     if (now_ns / 1000000 > atomic_load_explicit(&instance->traced_until_ms, memory_order_relaxed)) {
@@ -71,7 +76,7 @@ static bool is_wanted(struct instance *instance, uint64_t now_ns)
         instance->tracer = NULL;
         return false;
     }
-    return instance->tracer->free_ns <= now_ns + BURST_NS;
+    return true;
 }
 static bool share_memory(struct tracer *t)
 {
@@ -113,13 +118,17 @@ static void tell(struct tracer *t, struct text topic, struct text payload, uint6
     report->kind = REPORT_TRACED;
     instance_report(t->instance, report);
 }
-/* `began_ns`: by the clock of the thread. While others had the processor it took nothing. */
+/* `began_ns`: by the clock of the thread. While others had the processor it took nothing; but a thread that gets little of it has
+ * little to spare, so after a large copy it also counts how long the input has waited. */
 static void count_time(struct tracer *t, uint64_t now_ns, uint64_t began_ns)
 {
-    uint64_t used_ns = (clock_thread_ns() - began_ns) * PAUSES;
+    uint64_t used_ns = (clock_thread_ns() - began_ns) * (t->state.length > MUCH_BYTES ? PAUSES_OF_MUCH : PAUSES);
+    uint64_t behind_ns = t->state.length > MUCH_BYTES ? (clock_monotonic_ns() - now_ns) * PAUSES : 0;
+    used_ns += behind_ns < BEHIND_NS_MAX ? behind_ns : BEHIND_NS_MAX;
     t->free_ns = (t->free_ns > now_ns ? t->free_ns : now_ns) + (used_ns > EVERY_NS ? used_ns : EVERY_NS);
 }
-void trace_message(struct instance *instance, const struct lane *lane, const struct connection_message *message, uint64_t now_ms)
+__attribute__((noinline)) static void explain_message(struct instance *instance, const struct lane *lane, const struct connection_message *message,
+                                                      uint64_t now_ms)
 {
     struct pipeline_result result;
     if (!is_wanted(instance, message->received_ns)) return;
@@ -140,11 +149,16 @@ void trace_message(struct instance *instance, const struct lane *lane, const str
     }
     count_time(t, message->received_ns, began_ns);
 }
+/* All that most inputs cost. */
+void trace_message(struct instance *instance, const struct lane *lane, const struct connection_message *message, uint64_t now_ms)
+{
+    if (has_turn(instance->tracer, message->received_ns)) explain_message(instance, lane, message, now_ms);
+}
 void trace_event(struct instance *instance, struct text type, struct bytes fields, uint64_t now_ms)
 {
     struct pipeline_result result;
     uint64_t now_ns = clock_monotonic_ns();
-    if (!is_wanted(instance, now_ns)) return;
+    if (!has_turn(instance->tracer, now_ns) || !is_wanted(instance, now_ns)) return;
     struct tracer *t = instance->tracer;
     uint64_t began_ns = clock_thread_ns();
     bool is_shared = share_memory(t);
