@@ -412,8 +412,9 @@ schemas:
     operators: [{items: Operator}, "null"]}}
   Operator:
     properties:
-      {stream: string, operator: string, position: integer, line: integer, events_in: integer, events_out: integer,
+      {stream: string, operator: string, position: integer, line: integer, condition: string, events_in: integer, events_out: integer,
        partitions: integer, state_bytes: integer, evicted: integer, late: integer}
+    optional: [condition]
   Standby: {properties: {worker_id: [string, "null"], in_sync: boolean, reason: [string, "null"]}}
   Rollout:
     properties:

@@ -58,8 +58,8 @@ function flow(operators) {
 const passage = f => f ? html`<span class="count" title="${f.steps.join('\n')}">${count(f.in)} in, ${count(f.out)} out</span>` : '';
 
 // `ended`: line -> how many of the last inputs end there
-const line = (text, number, { ended, flowing }) => html`<div><span>${number}</span><code>${colour(text)}</code>${
-  passage(flowing.get(number))}${ended.has(number) ? mark(ended.get(number), number) : ''}</div>`;
+const line = (text, number, { ended, flowing }) => html`<div><span>${number}</span><code>${colour(text)}</code><span class="counts">${
+  ended.has(number) ? mark(ended.get(number), number) : ''}${passage(flowing.get(number))}</span></div>`;
 const program = (source, counts, problem) => html`<header><h2>Program</h2></header>${source === null ? html`<p class="empty pad">${problem || 'Reading …'}</p>` : html`<div class="code">
   ${source.replace(/\n$/, '').split('\n').map((text, i) => line(text, i + 1, counts))}</div>`}`;
 

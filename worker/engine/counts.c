@@ -147,6 +147,8 @@ struct pipeline_operator pipeline_operator(const struct pipeline *p, uint32_t in
     } else {
         operator.name = counting->stage->op->word;
         if (counting->stage->op->line != 0) operator.line = counting->stage->op->line;
+        operator.clauses = counting->stage->op->clauses;
+        operator.clauses_count = counting->stage->op->clauses_count;
         operator.position = counting->stage->index + 1;
         add_stage(p, counting->stage, &operator);
     }
