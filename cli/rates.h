@@ -17,11 +17,12 @@ struct rates {                               /* zeroed is empty */
     struct rate *items;
     struct map by_name;                      /* "group/pipeline", and a worker's id -> one of items */
     struct rate all;
-    uint64_t lost, rejected;
+    uint64_t lost, rejected, repeated;
 };
 
 /* Asks for the counters of now. EXIT_DONE, or an exit code with the reason printed. */
 int rates_take(struct rates *rates, struct client *client);
 bool rates_are_known(const struct rates *rates);           /* after the second time */
 struct rate rates_of(const struct rates *rates, const char *name);
+static inline int rates_decimals(double rate) { return rate > 0 && rate < 9.95; }
 void rates_free(struct rates *rates);

@@ -29,11 +29,12 @@ parameters:
   after: {schema: Count, description: "`count` of the last answer"}
   consistency: {schema: {const: strong}, description: "the leader answers, after it has confirmed that it leads"}
   counters: {schema: boolean, description: also what pipelines have counted, each second}
+  members: {schema: boolean, description: also the coordinators, each second}
   ended: {schema: boolean, description: "the rest of `epoch`, which has ended here"}
-  ended_on: {schema: string, description: "`worker_id` of the last answer: the rest of `epoch`, which has ended there"}
   epoch: {schema: Count, description: "`epoch` of the last answer"}
+  fate: {schema: {pattern: "^(out|no|skip|held|rejected|failed)(,(out|no|skip|held|rejected|failed))*$"}, description: only inputs of these fates}
   file: {schema: string, description: name of a file of the dashboard}
-  for: {schema: Count, description: epoch of the worker that asks}
+  for: {schema: Count, description: "of a trace: seconds until it ends; else the epoch of the worker that asks"}
   force: {schema: boolean, description: "now, whatever it costs"}
   from: {schema: Count, description: byte to go on with}
   group: {schema: string, description: name or id of a pipeline group}
@@ -44,7 +45,10 @@ parameters:
   name: {schema: string, description: name of a connector}
   node_id: {schema: {type: integer, minimum: 1}, description: number of a coordinator}
   offset: {schema: Count, description: entries to leave out before}
+  operator: {schema: Count, description: only inputs that end or wait in this line of the program}
+  payload: {schema: boolean, description: "with payloads and values; default: if the role is operator or more"}
   pipeline: {schema: string, description: "name of an instance: px, or px#0 if it has replicas"}
+  rate: {schema: Count, description: at most so many inputs a second are shown}
   since: {schema: Count, description: index of the last event that is known}
   status: {schema: {enum: worker_status}, description: only workers of this status}
   subject: {schema: string, description: "only events about this; about a group: also about its pipelines"}
@@ -155,8 +159,8 @@ coordinator:
   pipeline_get: {summary: "A pipeline, and what its operators remember", answers: {200: Pipeline}, errors: [group_not_found, pipeline_not_found]}
   pipeline_trace:
     summary: What becomes of the inputs of a pipeline, and why
-    answers: {200: Trace}
-    errors: [group_not_found, pipeline_not_found, worker_not_found, routing_failed]
+    answers: {200: text/event-stream}
+    errors: [group_not_found, pipeline_not_found]
   pipeline_checkpoint:
     summary: What a pipeline remembers now
     answers: {200: Checkpoint}
@@ -289,8 +293,9 @@ schemas:
        migration_id: [string, "null"], current_version: [integer, "null"], limit_bytes: integer, retry_after_seconds: integer}
     optional: [diagnostics, pipeline, used_by, migration_id, current_version, limit_bytes, retry_after_seconds]
   Diagnostic:
-    properties: {code: string, severity: {enum: [error, warning, info]}, line: integer, column: integer, message: string, hint: string, pipeline: string}
-    optional: [code, hint, pipeline]
+    properties: {code: string, severity: {enum: [error, warning, info]}, line: integer, column: integer, end_column: integer, message: string, hint: string,
+      fix: {properties: {from: integer, to: integer, text: string}}, pipeline: string}
+    optional: [code, end_column, hint, fix, pipeline]
   Page: {properties: {total: integer, limit: integer, offset: integer, has_more: boolean}}
 
   # ---- health ----
@@ -344,6 +349,8 @@ schemas:
       cpu_cores: integer
       assigned_pipelines: {items: string}
       events_processed: integer
+      memory_used_bytes: integer
+      memory_limit_bytes: integer
       status_reason: {enum: worker_reason}
       status_since: Time
       flapping: boolean
@@ -405,7 +412,9 @@ schemas:
     operators: [{items: Operator}, "null"]}}
   Operator:
     properties:
-      {stream: string, operator: string, position: integer, events_in: integer, events_out: integer, partitions: integer, state_bytes: integer, evicted: integer, late: integer}
+      {stream: string, operator: string, position: integer, line: integer, condition: string, events_in: integer, events_out: integer,
+       partitions: integer, state_bytes: integer, evicted: integer, late: integer}
+    optional: [condition]
   Standby: {properties: {worker_id: [string, "null"], in_sync: boolean, reason: [string, "null"]}}
   Rollout:
     properties:
@@ -512,6 +521,15 @@ schemas:
       active_pipeline_groups: integer
       total_events_processed: integer
       events_per_second: number
+      events_in: integer
+      events_out: integer
+      events_filtered: integer
+      errors: integer
+      rejected: integer
+      missing: integer
+      unaccounted: integer
+      repeated: integer
+      lost: integer
   PipelineMetrics:
     properties:
       pipeline_name: string
@@ -524,6 +542,7 @@ schemas:
       rejected: integer
       missing: integer
       unaccounted: integer
+      repeated: integer
       lost: integer
       sessions_lost: integer
       connector_health: {items: ConnectorHealth}
@@ -555,14 +574,15 @@ schemas:
   Trace:
     properties:
       {worker_id: string, epoch: integer, count: integer, events_in: integer, events_passed: integer, events_filtered: integer, events_rejected: integer,
-       events_failed: integer, inputs: {items: TracedInput}}
+       events_failed: integer, fates: {additionalProperties: Count}, inputs: {items: TracedInput}}
   Trial: {properties: {valid: boolean, diagnostics: {items: Diagnostic}, results: {items: TriedEvent}, left_out: Count}}
   TriedEvent:
     properties:
       message: Count
-      fate: {enum: [passed, held, filtered, rejected, unrouted, failed]}
-      why: [string, "null"]
-      reasons: {items: {properties: {stream: string, line: integer, text: string, rule: string, field: string, value: number}, optional: [field, value]}}
+      fate: {enum: [out, "no", skip, held, rejected, failed]}
+      operator: [integer, "null"]
+      text: string
+      reasons: {items: {properties: {stream: string, line: integer, fate: string, text: string, rule: string, field: string, value: number}, optional: [field, value]}}
       outputs: {items: string}
       payloads: {items: string}
   TracedInput:
@@ -571,7 +591,8 @@ schemas:
       topic: string
       payload: string
       truncated: boolean
-      fate: [{enum: [passed, held, filtered, rejected, unrouted, failed]}, "null"]
-      why: [string, "null"]
-      reasons: {items: {properties: {stream: string, line: integer, text: string, rule: string, field: string, value: number}, optional: [field, value]}}
+      fate: [{enum: [out, "no", skip, held, rejected, failed]}, "null"]
+      operator: [integer, "null"]
+      text: string
+      reasons: {items: {properties: {stream: string, line: integer, fate: string, text: string, rule: string, field: string, value: number}, optional: [field, value]}}
       outputs: {items: string}

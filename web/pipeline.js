@@ -3,7 +3,7 @@ import { html, icon, render, rate, count, clock, $ } from './dom.js';
 import { state, watch, WORDS } from './store.js';
 import { get, send } from './api.js';
 import { colour } from './vpl.js';
-import { stories, tell } from './stories.js';
+import { about, stories, tell } from './stories.js';
 import { mount as trace, mark } from './trace.js';
 
 const RETRY_MS = 1000, LOOK_MS = 1000;
@@ -21,10 +21,12 @@ function told(story, path) {
 
 function cause(p) {
   const others = stories(state.events).find(s => s.kind === 'unreached' && s.path === p.path);
+  const [connector] = [...state.health || []].find(([, health]) => health.waiting.includes(p.path)) || [];
   const next = p.state === 'wait'
     ? `${p.worker_id || 'The cluster'} goes on trying; it runs by itself as soon as the cause is gone. What its broker session holds waits for it.`
     : 'It is tried again after 1, 2, 4 .. 30 s.';
-  return html`<div class="reason"><b>Why it does not run</b><ul><li>${p.error || 'It has just been assigned.'}</li>
+  return html`<div class="reason"><b>Why it does not run</b><ul><li>${p.error || 'It has just been assigned.'}${connector
+    ? html`. <a href="#/connectors/${encodeURIComponent(connector)}">Connector ${connector}</a>` : ''}</li>
     ${others ? html`<li>${tell(others)[1]}: no other worker reaches it either.</li>` : ''}<li>${next}</li></ul></div>`;
 }
 
@@ -38,26 +40,26 @@ function head(p, { base, version, refused }) {
     <p class="facts"><span><b>${rate(p.inRate)}</b>/s in</span><span><b>${rate(p.outRate)}</b>/s out</span>
       <span><b>${count(p.in || 0)}</b> in, <b>${count(p.out || 0)}</b> out since it began here</span>
       ${p.filtered >= 0 ? html`<span><b>${count(p.filtered)}</b> without output</span><span class="${p.errors ? 'bad' : ''}"><b>${count(p.errors)}</b> errors</span>
-        <span><b>${count(p.rejected)}</b> rejected</span>` : ''}<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>, epoch ${p.epoch}</span></p>
+        <span><b>${count(p.rejected)}</b> rejected</span><span><b>${count(p.doubled)}</b> came again</span>` : ''}<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>, epoch ${p.epoch}</span></p>
     ${refused ? html`<p class="reason" role="alert">${icon('fail')} Not moved: ${refused}</p>` : ''}
     ${p.state === 'run' || p.state === 'move' ? '' : cause(p)}`;
 }
 
-// Stream -> how many events came to it and left it, and at which operator the others stayed.
+// Line -> how many events came to its operators and left them, and at which one the others stayed.
 function flow(operators) {
-  const streams = new Map();
-  for (const { stream, operator, events_in, events_out } of operators) {
-    const known = streams.get(stream) || { in: events_in, steps: [] };
+  const lines = new Map();
+  for (const { line, operator, events_in, events_out } of operators) {
+    const known = lines.get(line) || { in: events_in, steps: [] };
     known.steps.push(`${operator}: ${count(events_in)} in, ${count(events_out)} out`);
-    streams.set(stream, Object.assign(known, { out: events_out }));
+    lines.set(line, Object.assign(known, { out: events_out }));
   }
-  return streams;
+  return lines;
 }
 const passage = f => f ? html`<span class="count" title="${f.steps.join('\n')}">${count(f.in)} in, ${count(f.out)} out</span>` : '';
 
 // `ended`: line -> how many of the last inputs end there
-const line = (text, number, { ended, flowing }) => html`<div><span>${number}</span><code>${colour(text)}</code>${
-  passage(flowing.get(/^stream\s+(\w+)/.exec(text)?.[1]))}${ended.has(number) ? mark(ended.get(number), number) : ''}</div>`;
+const line = (text, number, { ended, flowing }) => html`<div><span>${number}</span><code>${colour(text)}</code><span class="counts">${
+  ended.has(number) ? mark(ended.get(number), number) : ''}${passage(flowing.get(number))}</span></div>`;
 const program = (source, counts, problem) => html`<header><h2>Program</h2></header>${source === null ? html`<p class="empty pad">${problem || 'Reading …'}</p>` : html`<div class="code">
   ${source.replace(/\n$/, '').split('\n').map((text, i) => line(text, i + 1, counts))}</div>`}`;
 
@@ -68,11 +70,12 @@ export function mount(root, [group, name]) {
   render(root, html`<div id="head"></div><div class="two"><section class="panel" id="program"></section>
     <section class="panel" id="live"></section><section><h2>What happened to it</h2><ol class="brief" id="past"></ol></section></div>`);
 
+  const own = story => story.raw.find(e => /^group_/.test(e.kind) && (e.detail?.name || e.subject.id) === group);        // among those of other groups
   const isMine = s => s.path === path || s.moves?.some(m => m.path === path)
     || s.raw.some(e => e.detail?.group === group && e.detail?.pipeline === name)
-    || (/^group_/.test(s.kind) && (s.raw[0].detail?.name || s.raw[0].subject.id) === group);
+    || own(s);
   const past = story => {
-    const [a, b] = told(story, path);
+    const [a, b] = told(own(story) ? { ...story, text: about(own(story)), more: 0 } : story, path);
     return html`<li data-key="${story.key}"><time>${clock(story.at)}</time><span><b>${a}</b> ${b}</span></li>`;
   };
   const update = () => {

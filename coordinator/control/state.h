@@ -277,6 +277,7 @@ struct history_event {
 #define CONTROL_FORMAT_SILENT 7u       /* what lives twice does not wait until a silent worker is given up */
 #define CONTROL_FORMAT_WAITING 7u      /* a standby stays while an update waits, and while a third worker is tried for a connector */
 #define CONTROL_FORMAT_AFFINITY 7u     /* an update takes a pipeline to the worker that it newly names */
+#define CONTROL_FORMAT_LOSS 7u         /* the events of a loss say how long it took */
 
 struct member {
     uint32_t node_id;

@@ -134,7 +134,8 @@ def test_summary(fresh, joined):
     coordinator.api.post("pipeline-groups", spec("grp"))
     assert coordinator.api.get("summary").json == {
         "total_workers": 1, "healthy_workers": 1, "unhealthy_workers": 0, "draining_workers": 0, "total_pipeline_groups": 1,
-        "active_pipeline_groups": 1, "total_events_processed": 0, "events_per_second": 0}
+        "active_pipeline_groups": 1, "total_events_processed": 0, "events_per_second": 0, "events_in": 0, "events_out": 0, "events_filtered": 0,
+        "errors": 0, "rejected": 0, "missing": 0, "unaccounted": 0, "repeated": 0, "lost": 0}
 
 
 def test_the_history_is_told_in_pages_that_never_split_an_index(fresh, joined):
@@ -238,6 +239,21 @@ def test_counters_come_each_second_and_only_those_that_have_changed(fresh, joine
     count(px=1, py=2)
     changed = wait_until(lambda: read_events(response, 1)[0][2]["pipelines"], 10, "the change")
     assert [(p["pipeline_name"], p["events_in"]) for p in changed] == [("py", 2)]
+    connection.close()
+
+
+def test_the_stream_of_a_follower_has_the_members_as_the_leader_sees_them_and_says_when_there_is_none(trio):
+    leader = trio.wait_leader()
+    follower, other = (c for c in trio.coordinators if c is not leader)
+    connection, response = open_stream(follower.api, "?members=true")
+
+    def members():
+        _, kind, data = read_events(response, 1)[0]
+        return data if kind == "members" else {}
+    wait_until(lambda: [m["lag"] for m in members().get("members", [])] == [0, 0, 0], 60, "what only the leader knows")
+    leader.kill()
+    other.kill()
+    wait_until(lambda: "stale_since" in members(), 60, "the word that nobody leads")
     connection.close()
 
 

@@ -41,6 +41,7 @@ def test_a_killed_worker_is_a_sentence_and_its_pipelines_travel(cluster, page):
         page.wait_text("elsewhere after", ".verdict")
         wait_until(lambda: not any(is_gone for _, is_gone in page.run(TILES)), 30, "every tile on a living worker")
         assert page.text(".figures div:nth-child(3)").split()[:2] == ["Lost", "0"]
+        page.wait_text("after its last sign of life", "#side")
         cluster.wait_leader().kill()                              # whoever served the page: another coordinator answers it from now on
         page.wait_text("1 coordinator away", "h1")
     finally:
@@ -91,6 +92,29 @@ def test_inputs_that_a_broker_forgot_are_not_called_kept(single, page):
     page.wait_text("of 2 pipelines", ".verdict")
     assert "No input lost" not in page.text(".verdict")
     page.wait_text("may have lost inputs", "#now")
+
+
+def test_inputs_that_come_again_are_counted_as_doubled(single, page):
+    single.add_mqtt_connector()
+    numbered = filter_program("in/0", "out/0").replace('"in/0"', '"in/0", sequence: "seq"')
+    assert single.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": numbered}]}).json["status"] == "running"
+    page.open(f"{single.coordinators[0].url}/ui")
+    source = Source(single.broker.port, [])
+    for seq in 5, 6, 6, 7, 5, 8:
+        source.client.publish("in/0", json.dumps({"event_type": "SensorReading", "seq": seq}), qos=1).wait_for_publish(10)
+    source.close()
+    wait_until(lambda: single.api().get("summary").json["events_in"] == 6, 60, "all inputs to be counted")
+    page.wait_text("Doubled\n2\n", ".figures")
+    assert single.api().get("workers/w1").json["memory_used_bytes"] > 1 << 20
+
+
+def test_a_page_leaves_a_coordinator_that_stands_still(cluster, page):
+    home = next(c for c in cluster.coordinators if c is not cluster.wait_leader())
+    page.open(f"{home.url}/ui/#/cluster")
+    page.wait_text("one more may fail", "h1")
+    home.process.freeze()
+    page.wait_text("away", f"[data-key=m{home.id}]")
+    wait_until(lambda: page.text("#link") in [c.url.removeprefix("http://") for c in cluster.alive()], 60, "the page to name another one")
 
 
 def test_who_leads_how_many_may_fail_and_which_versions_run(page):
@@ -188,8 +212,8 @@ def test_events_are_tried_before_a_change_is_deployed(deployed, page):
         return "end otherwise than now" in page.text("#try")
     wait_until(publish_until_taken, 60, "live inputs to be tried")
     source.close()
-    page.wait_text("filtered: Hot: temperature > 60.0 is false (temperature = 55.5)", "#try")
-    page.wait_text("now: passed: out/1", "#try")
+    page.wait_text("no: temperature > 60.0 is false (temperature = 55.5)", "#try")
+    page.wait_text("now: out: out/1", "#try")
     assert page.run("document.querySelectorAll('main script').length") == 0
     change_source(page, "60.0", "51.0")
     page.wait_text("as now", "#try")
@@ -204,16 +228,35 @@ def test_inputs_are_shown_with_what_stops_them(single, page):
     for payload in ['{"event_type":"SensorReading","temperature":20.5,"note":"<img src=x onerror=alert(1)>"}', '{"event_type":"SensorReading","temperature":75.5}', "no JSON"]:
         source.client.publish("in/0", payload, qos=1).wait_for_publish(10)
     source.close()
-    page.wait_text("temperature > 50.0 is false (temperature = 20.5)", "#trace")
-    page.wait_text("rejected: malformed_json", "#trace")
-    page.wait_text("passed: ", "#trace")
+    page.wait_text("no: temperature > 50.0 is false (temperature = 20.5)", "#trace")
+    page.wait_text("rejected: no JSON", "#trace")
+    page.wait_text("out: out/0", "#trace")
     page.wait_text("temperature was 20.5", "#reasons")
     page.wait_text("1 end here", "#program")
     page.wait_text("2 in, 1 out", "#program")
     assert page.run("document.querySelectorAll('#trace img').length") == 0 and page.run("document.querySelectorAll('#trace li').length") == 3
-    for clicked, shown in (("[data-line]", 1), ("#line", 3), ("[data-fate=filtered]", 1)):
+    for clicked, shown in (("[data-line]", 1), ("#line", 3), ("[data-fate=no]", 1)):
         assert page.run(f"document.querySelector('{clicked}').click(); document.querySelectorAll('#trace li').length") == shown, clicked
     assert page.problems == []
+
+
+def test_a_trace_goes_along_with_its_pipeline_and_stands_still_under_the_pointer(page):
+    with Cluster(coordinators=1, workers=2) as cluster:
+        deploy_filters(cluster, 1)
+        page.open(f"{cluster.coordinators[0].url}/ui/#/p/filters/p0")
+        page.wait_text("Waiting for the first input", "#trace")
+        victim, heir = sorted(cluster.workers, key=lambda w: w.id != cluster.placements()["filters/p0"][0])
+        victim.kill()
+        page.wait_text(f"{victim.id} was lost; runs on {heir.id}", "#trace")
+        box = page.run("document.querySelector('#trace').getBoundingClientRect().toJSON()")
+        page("Input.dispatchMouseEvent", type="mouseMoved", x=box["x"] + box["width"] / 2, y=box["y"] + box["height"] - 2)
+        source = Source(cluster.broker.port, [])
+        source.client.publish("in/0", '{"event_type":"Heartbeat"}', qos=1).wait_for_publish(10)
+        source.close()
+        page.wait_text("1 new", "#held")
+        assert "Heartbeat" not in page.text("#trace")
+        page("Input.dispatchMouseEvent", type="mouseMoved", x=1, y=1)
+        page.wait_text("not taken: its type is Heartbeat, no stream names it", "#trace")
 
 
 def test_a_group_shows_its_versions_and_goes_back_after_saying_what_will_happen(deployed, page):
@@ -288,7 +331,7 @@ def test_a_key_is_asked_for_and_stays_in_the_tab(page):
         assert page.run("[document.cookie, localStorage.length, location.search]") == ["", 0, ""]
 
 
-def test_a_key_that_is_taken_away_is_said_and_a_viewer_is_told_which_key_it_takes(page, tmp_path):
+def test_a_key_that_is_taken_away_is_said_and_a_viewer_sees_fates_but_no_payloads(page, tmp_path):
     keys = [{"key": "boss", "role": "admin", "name": "ann"}, {"key": "look", "role": "viewer", "name": "wall"}]
     path = tmp_path / "keys.json"
     path.write_text(json.dumps({"keys": keys}))
@@ -298,7 +341,16 @@ def test_a_key_that_is_taken_away_is_said_and_a_viewer_is_told_which_key_it_take
         for key in "wrong", "look":
             page.wait_text("This cluster asks for a key")
             page.run(f"(() => {{ document.querySelector('form input').value = '{key}'; document.querySelector('form button').click(); }})()")
-            page.wait_text({"wrong": "This key is not known here", "look": "This takes the key of an operator"}[key], "main")
+            page.wait_text({"wrong": "This key is not known here", "look": "Waiting for the first input"}[key], "main")
+        Source(guarded.broker.port, ["in/0"]).publish(1).close()
+        page.wait_text("in/0", "#trace")
+        assert "SensorReading" not in page.text("#trace")
+        page.run("location.hash = '#/deploy/filters/p0'")
+        page.wait_text("Take the next inputs", "#try")
+        page.run("document.querySelector('#take').click()")
+        source = Source(guarded.broker.port, ["in/0"])
+        wait_until(lambda: source.publish(1) and "This takes the key of an operator" in page.text("#try"), 60, "the refusal")
+        source.close()
         path.write_text(json.dumps({"keys": keys[:1]}))
         guarded.coordinators[0].process.signal(signal.SIGHUP)
         page.wait_text("The key of this tab is refused", "#notice")
@@ -351,7 +403,7 @@ def plant():
         cluster.add_mqtt_connector("gatehouse", port="9")
         for group, sources in PLANT.items():
             pipelines = [{"name": name, "source": source} for name, source in sources.items()]
-            assert cluster.api().post("pipeline-groups", {"name": group, "pipelines": pipelines}).status == 201
+            assert cluster.api().post("pipeline-groups?wait=0", {"name": group, "pipelines": pipelines}).status == 201
         source, is_over = Source(cluster.broker.port, []), threading.Event()
         speaker = threading.Thread(target=machines, args=(source.client, is_over))
         speaker.start()
@@ -380,7 +432,7 @@ CONTROLS = {"button", "combobox", "DisclosureTriangle", "image", "link", "option
 PICTURES = os.environ.get("PERUN_PICTURES")
 # The address of each screen, what it says when it is whole, and its picture in the documents with its size.
 SCREENS = [("", "ran elsewhere after", ("overview", 1400, 760)), ("pipelines", "runs\n6", None), ("p/ovens/hot", "celsius was", ("inputs", 1200, 640)),
-           ("p/audit/doors", "Why it does not run", None), ("g/ovens", "Pipeline hot: new", None), ("deploy/ovens/hot", "otherwise than now", ("change", 1200, 640)),
+           ("p/audit/doors", "Connector gatehouse", None), ("g/ovens", "Pipeline hot: new", None), ("deploy/ovens/hot", "otherwise than now", ("change", 1200, 640)),
            ("deploy", "no problems", None), ("connectors", "connection refused", None), ("events", "was lost", None), ("cluster", "It comes back by itself", None)]
 
 
@@ -395,12 +447,17 @@ def test_a_screen_reader_finds_its_way_through_a_plant_in_trouble(plant, page):
             change_source(page, "80 and", "70 and")
             page.run("document.querySelector('#take').click()")
         page.wait_text(sight, "main")
+        assert page.faint_texts() == [], screen
         parts = spoken(page, screen)
         levels = [level for role, _, level in parts if role == "heading"]
         assert levels[0] == 1 and levels.count(1) == 1 and all(after <= before + 1 for before, after in zip(levels, levels[1:])), (screen, levels)
         assert [role for role, _, _ in parts if role in ("banner", "navigation", "main")] == ["banner", "navigation", "main"], screen
         if screen in ("", "pipelines"):
             assert any(role == "link" and name.startswith("ovens/cold") for role, name, _ in parts), screen
+        if screen == "p/audit/doors":
+            page.wait_text("Group audit was created", "#past")
+        if screen == "p/ovens/hot":
+            page.wait_text(" out", "#program .code > :nth-child(3) span.count")            # the line of its condition
         if screen == "pipelines":
             assert {("button", "all 7", "true"), ("button", "runs 6", "false"), ("columnheader", "Worker", None)} <= set(parts)
         page("Emulation.setDeviceMetricsOverride", width=360, height=700, deviceScaleFactor=1, mobile=False)
