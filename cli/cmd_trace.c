@@ -15,7 +15,7 @@
 
 #define LOOK_MS 50u
 #define AGAIN_MS 250u                        /* between two tries to open a stream */
-#define SILENT_MS 5000u                      /* a coordinator sends something each second */
+#define SILENT_MS 15000u                     /* a coordinator sends something each second */
 #define MEASURE_MS 1000u                     /* the first line has a rate: all others wait for it */
 #define WHAT_COLUMNS 46u
 #define TOPIC_COLUMNS 8u                     /* with less room there is none */

@@ -24,6 +24,20 @@ def test_without_a_key_everybody_is_admin_whatever_key_is_sent(api):
     assert Api(api.url, "anything").delete("connectors/none").status == 404
 
 
+def test_a_viewer_traces_without_payloads_and_only_as_long_as_the_key_is_there(keyed):
+    coordinator = keyed.coordinators[0]
+    group = {"pipelines": [{"name": "p", "source": "stream S = E.where(x > 1)"}]}
+    assert Api(coordinator.url, "k-op").put("pipeline-groups/seen?wait=0", group).status == 201
+    is_error(Api(coordinator.url, "k-view").get("pipelines/seen/p/trace?payload=1"), 403, "forbidden")
+    connection = http.client.HTTPConnection("127.0.0.1", coordinator.port, timeout=PATIENCE_S)
+    connection.request("GET", "/api/v1/cluster/pipelines/seen/p/trace", headers={"x-api-key": "k-view"})
+    stream = connection.getresponse()
+    assert stream.readline().startswith(b"event: ")
+    coordinator.process.signal(signal.SIGHUP)
+    assert not any(line == b"event: end\n" for line in stream)          # it closes, and is to be opened again
+    connection.close()
+
+
 def test_keys_are_reloaded_on_sighup_and_a_broken_file_changes_nothing(keyed):
     coordinator = keyed.coordinators[0]
     assert Api(coordinator.url, "k-view").delete("workers/none").json["error"] == "This takes the key of an admin, not of a viewer"
