@@ -1,6 +1,7 @@
 """What docker/monitoring shows and alerts on exists: names, labels, data source and targets; and the dashboard is one that Grafana takes."""
 import json
 import re
+import subprocess
 
 import pytest
 
@@ -71,7 +72,8 @@ def test_each_alert_has_its_runbook_in_the_one_form():
     alerts = re.findall(r"- alert: (\w+)", text)
     sections = dict(re.findall(r"^## (\w+)\n(.*?)(?=^## )", (ROOT / "docs/runbooks.md").read_text(), re.M | re.S))
     assert {name: name.lower() for name in alerts} == linked and set(alerts) == set(sections)
-    drills = {re.search(r'"id": "([\w-]+)"', path.read_text())[1] for path in (ROOT / "tests/drills/scenarios").glob("[a-z]*.py")}
+    listed = subprocess.run([ROOT / "tests/drills/run", "list"], capture_output=True, text=True, check=True).stdout
+    drills = set(re.findall(r"^(\S+) +n +\d", listed, re.M))
     for name, section in sections.items():
         assert re.findall(r"^- \*\*(.+?):\*\* \S", section, re.M) == RUNBOOK, name
         proofs = re.findall(r"`(.+?)`", section.rsplit("**Drill:**", 1)[1])
