@@ -387,13 +387,25 @@ static void run_line(struct simulation *s, struct arena *arena, const struct evt
     if (s->options->restart_every > 0 && s->events % s->options->restart_every == 0) restart(s);
 }
 
+/* Tells the pipeline of the first line of *ahead. */
+static void expect_line(struct simulation *s, struct text *ahead)
+{
+    struct text line;
+    (void)text_cut(*ahead, '\n', &line, ahead);
+    const char *object = line.length == 0 ? NULL : memchr(line.data, '{', line.length);
+    if (object != NULL) pipeline_prefetch(s->file.pipeline, bytes_of(object, (size_t)(line.data + line.length - object)));
+}
+
 /* The lines of one block, unless a signal comes first. */
 static void run_block(struct simulation *s, struct evt_reader *reader, struct arena *arena)
 {
     struct evt_event event;
     struct evt_error why;
+    struct text ahead = pipeline_wants_prefetch(s->file.pipeline) ? reader->rest : text_slice(NULL, 0);
     int rc;
+    for (unsigned i = 0; i < PIPELINE_AHEAD; i++) expect_line(s, &ahead);
     while (!is_interrupted && !s->has_parted && (rc = evt_next(reader, arena, &event, &why)) != ERR_NOT_FOUND) {
+        if (ahead.length > 0) expect_line(s, &ahead);
         if (rc == 0) {
             run_line(s, arena, &event);
         } else {

@@ -539,6 +539,32 @@ stream Next = E.from(Mq, topic: "in", time: ts, dead_letter: "dead").emit(x: x).
     listener.close()
 
 
+def test_run_reads_ahead_among_many_partitions_and_counts_each_event_once(tmp_path, broker):
+    """Messages that come together are looked at twice then, also those that are no events."""
+    broker.start()
+    (tmp_path / "p.vpl").write_text(RUN.splitlines()[0].replace("PORT", str(broker.port)) + """
+stream Again = E.from(Mq, topic: "in").partition_by(k).aggregate(k, n: count()).where(n > 1).to(Mq, topic: "again", qos: 1)
+""")
+    listener = Listener(broker, ["again"])
+    running = Process("run", [binary(), "run", "-f", str(tmp_path / "p.vpl")], tmp_path).start()
+    running.wait_line("running", 20)
+    for first in range(0, 110_000, 10_000):
+        listener.client.publish("in", json.dumps([{"k": k} for k in range(first, first + 10_000)]), qos=1).wait_for_publish(60)
+    listener.client.publish("in", '{"k":0}', qos=1)
+    wait_until(lambda: listener.got, 60, "all partitions")
+    running.signal(signal.SIGSTOP)
+    for k in range(1, 101):
+        for payload in (b'{"k":', b"", b'{"k":[%d]}' % k, b'{"k":"%d","fill":"so that it has a shape"}' % k, b'{"k":%d}' % k):
+            sent = listener.client.publish("in", payload, qos=1)
+    sent.wait_for_publish(60)
+    running.signal(signal.SIGCONT)
+    wait_until(lambda: len(listener.got) > 100, 60, "the results")
+    assert [(one["k"], one["n"]) for one in (json.loads(payload) for _, payload, *_ in listener.got)] == [(k, 2) for k in range(101)]
+    running.signal(signal.SIGINT)
+    assert running.wait(20) == 0
+    listener.close()
+
+
 def test_run_writes_to_files_below_its_folder_and_to_standard_output(tmp_path, broker):
     broker.start()
     (tmp_path / "p.vpl").write_text(f"""connector Mq = mqtt(host: "127.0.0.1", port: {broker.port})

@@ -82,6 +82,7 @@ struct connection_events {               /* borrowed until on_closed; never call
     void (*on_subscribed)(void *self, int result, const char *reason);           /* 0: every filter is acknowledged */
     bool (*can_take)(void *self);        /* asked before each on_message; false stops delivery until connection_class.resume */
     void (*on_message)(void *self, const struct connection_message *message);
+    void (*on_coming)(void *self, struct bytes payload);                         /* see connection.tells_ahead */
     void (*on_batch_end)(void *self);    /* after the last on_message of a turn */
     void (*on_inputs_known)(void *self, uint64_t but);   /* has_memory: all but the newest so many do not come again: their acknowledgements are read */
     void (*on_settled)(void *self, uint32_t failed);     /* publications were acknowledged, or given up; see connection.settled */
@@ -170,6 +171,7 @@ struct connection {                      /* first member of what a class opens *
     struct connection_options options;
     const struct outbox *outbox;         /* the class's: what is not settled. NULL: publications are settled at once */
     uint64_t settled;                    /* at on_settled: publications that are done, with all that were made before them */
+    uint32_t tells_ahead;                /* set by its owner: messages that are there already may be told to on_coming so many early. 0: none is */
     uint8_t qos_max;                     /* at on_subscribed: the highest that the broker grants */
     bool is_muted;                       /* set by its owner: no publication is written or released, until that is taken back and `resume` is called */
     bool was_reached;                    /* at on_ended: the other side is there and in trouble itself, so it would be for any worker */

@@ -175,6 +175,7 @@ void pipeline_free(struct pipeline *p)
     vm_free(&p->vm);
     predicate_set_free(p->predicates);
     scan_keys_free(p->keys);
+    prefetch_free(&p->ahead);
     free(p->counting);
     free(p->merges);
     free(p->scan_paths);

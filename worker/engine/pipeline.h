@@ -139,6 +139,11 @@ void pipeline_set_replicas(struct pipeline *pipeline, uint32_t replicas);
  * PIPELINE_INJECTED the topic is ignored. An input is never an error: see *result. */
 void pipeline_input(struct pipeline *pipeline, uint32_t route, struct text topic, struct bytes payload, uint64_t now_ms,
                     struct pipeline_result *result);
+/* Does it have so many partitions that pipeline_prefetch pays? To be asked now and then: it looks at all operators that remember. */
+bool pipeline_wants_prefetch(struct pipeline *pipeline);
+/* Any bytes that will probably be the input after the next PIPELINE_AHEAD: what that needs is fetched from memory meanwhile. It changes no result. */
+#define PIPELINE_AHEAD 2u
+void pipeline_prefetch(struct pipeline *pipeline, struct bytes payload);
 /* The next event of the last message, as if it had come by itself. Only if the last result has_more; topic and payload are still borrowed. */
 void pipeline_next(struct pipeline *pipeline, struct pipeline_result *result);
 /* One event without JSON text of its own: type and fields (a JSON object; empty means {}). It is published like a built one. */

@@ -178,6 +178,21 @@ struct cell *store_find(struct store *store, struct key key)
 {
     return find(store, key, (uint32_t)key_hash(key, store->seed));
 }
+uint32_t store_fetch_slot(const struct store *store, struct key key)
+{
+    uint32_t hash = (uint32_t)key_hash(key, store->seed);
+    if (store->count == 0) return hash;
+    __builtin_prefetch(&store->slots[hash & (store->slots_count - 1)]);
+    __builtin_prefetch(&store->slots[(hash + 3) & (store->slots_count - 1)]);  /* where probing may end */
+    return hash;
+}
+void store_fetch_cell(const struct store *store, uint32_t hash)
+{
+    uint32_t mask = store->slots_count - 1, slot = hash & mask;
+    if (store->count == 0) return;
+    while (store->slots[slot].cell != NULL && store->slots[slot].hash != hash) slot = (slot + 1) & mask;
+    store_fetch(store->slots[slot].cell);
+}
 static struct cell *add(struct store *store, struct key key, uint32_t hash)
 {
     if (key.length == 0) key.more = 0;                      /* of another event: there is no key */

@@ -79,6 +79,9 @@ void store_free(struct store *store);
 /* ---- cells: valid until they are removed, or another one is made ---- */
 struct cell *store_find(struct store *store, struct key key);                  /* NULL: there is none */
 struct cell *store_make(struct store *store, struct key key);                  /* or the one that is there; a new one is all zeros */
+/* For a key that will be looked for soon, in two steps with other work in between: its slot comes from memory, then its cell. */
+uint32_t store_fetch_slot(const struct store *store, struct key key);           /* returns what store_fetch_cell takes; any other number does no harm */
+void store_fetch_cell(const struct store *store, uint32_t hash);
 void store_remove(struct store *store, struct cell *cell);
 /* Forgets those that were used longest ago, while all together have more than bytes_max. */
 void store_keep_within(struct store *store);

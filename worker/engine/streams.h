@@ -56,6 +56,13 @@ struct event_time {           /* of a program whose sources have `time:` */
     struct stage room;        /* the last of all that remember: events that wait until the clock reaches them */
     struct text_builder topic;                /* of the current message, while they run */
 };
+struct prefetch {           /* see prefetch.c */
+    const struct store *store;                /* the largest; NULL: none is worth it */
+    uint32_t field;           /* of its key */
+    uint32_t hash;            /* of the key that was expected last */
+    struct scan_value *values;
+    struct bytes_buffer key;
+};
 struct arrival {              /* an event as it came, before it runs */
     struct text source;       /* its JSON text */
     struct text payload;      /* what it is published as */
@@ -114,6 +121,7 @@ struct pipeline {
     struct emission **emitted_end;            /* where the next event belongs that the `.process` emits which runs */
     uint32_t emitted;                         /* by that one */
     uint32_t input;                           /* by which it came into the stream */
+    struct prefetch ahead;
     /* writing outputs */
     struct text_builder payload;              /* reused */
     struct text_builder topic;                /* reused */
@@ -167,6 +175,9 @@ static inline void count(_Atomic uint64_t *number, uint64_t more)
     atomic_store_explicit(number, atomic_load_explicit(number, memory_order_relaxed) + more, memory_order_relaxed);
 }
 void counts_open(struct pipeline *p);
+
+/* ---- prefetch.c ---- */
+void prefetch_free(struct prefetch *ahead);
 
 /* ---- routes.c ---- */
 /* The stream begins with a condition that events of this input are asked before they run through it: it counts only who passes. */

@@ -416,6 +416,7 @@ static const struct connection_events lane_events = {
     .on_subscribed = on_subscribed,
     .can_take = lane_can_take,
     .on_message = lane_on_message,
+    .on_coming = lane_on_coming,
     .on_batch_end = lane_on_batch_end,
     .on_inputs_known = lane_on_inputs_known,
     .on_settled = lane_on_settled,

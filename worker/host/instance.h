@@ -263,6 +263,7 @@ void instance_report(struct instance *instance, struct instance_report *report);
 /* ---- the data path (instance_data.c): data thread ---- */
 bool lane_can_take(void *self);
 void lane_on_message(void *self, const struct connection_message *message);
+void lane_on_coming(void *self, struct bytes payload);
 /* Before the engine takes it: to its standby and its journal, if there are such. */
 void instance_tell(struct instance *instance, const struct input_record *record);
 void instance_tell_state(struct instance *instance);     /* other bytes took the place of what was remembered */

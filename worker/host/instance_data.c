@@ -401,9 +401,15 @@ void instance_batch_end(struct instance *instance)
     instance_look_ahead(instance);
     if (!instance->has_told_state && pipeline_has_state(instance->pipeline)) tell_state(instance);
 }
+void lane_on_coming(void *self, struct bytes payload)
+{
+    const struct lane *lane = self;
+    pipeline_prefetch(lane->instance->pipeline, payload);
+}
 void lane_on_batch_end(void *self)
 {
     const struct lane *lane = self;
+    if (lane->instance->has_memory) lane->connection->tells_ahead = pipeline_wants_prefetch(lane->instance->pipeline) ? PIPELINE_AHEAD : 0;
     instance_batch_end(lane->instance);
 }
 void lane_on_inputs_known(void *self, uint64_t but)

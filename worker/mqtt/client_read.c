@@ -270,15 +270,28 @@ static bool client_may_take(struct mqtt_client *c, const struct mqtt_frame *fram
     bool is_closing = c->phase == CLIENT_EMPTYING || c->phase == CLIENT_LEAVING;
     return !is_closing && !client_has_many(c) && c->base.options.events->can_take(c->base.options.self);
 }
+/* Tells of the payload of the first packet of *ahead, if that is whole and has one. */
+static void client_announce(struct mqtt_client *c, struct bytes *ahead)
+{
+    struct mqtt_frame frame;
+    struct mqtt_publish publish;
+    struct bytes head, body;
+    if (mqtt_frame_read(*ahead, &frame) != 0 || !bytes_cut(ahead, frame.head_bytes, &head) || !bytes_cut(ahead, frame.body_bytes, &body)) ahead->length = 0;
+    else if (mqtt_frame_type(&frame) == MQTT_PUBLISH && mqtt_publish_read(frame.first, body, c->is_v5, &publish) == 0)
+        c->base.options.events->on_coming(c->base.options.self, publish.payload);
+}
 /* Handles whole packets at the front of `in`; returns how many bytes were used. Stops when the connection is another one. */
 static size_t client_take_packets(struct mqtt_client *c, struct bytes in)
 {
     const struct tcp_link *link = c->link;
     size_t used = 0;
     c->taken_ns = clock_monotonic_ns();          /* one look at the clock for all that came together */
+    struct bytes ahead = bytes_of(in.data, c->base.tells_ahead > 0 ? in.length : 0);
+    for (uint32_t i = 0; i < c->base.tells_ahead; i++) client_announce(c, &ahead);
     while (c->link == link && link != NULL) {
         struct mqtt_frame frame;
         struct bytes rest = bytes_of(in.data + used, in.length - used);
+        if (ahead.length > 0) client_announce(c, &ahead);
         int rc = mqtt_frame_read(rest, &frame);
         if (rc == ERR_BUSY) break;
         bool is_oversized = rc == 0 && frame.body_bytes > KEPT_PACKET_BYTES_MAX;
