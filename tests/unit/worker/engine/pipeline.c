@@ -696,6 +696,8 @@ TEST(of_more_than_a_million_keys_in_one_second_the_oldest_go_and_are_counted)
         (void)snprintf(payload, sizeof payload, "{\"k\":%u}", i);
         (void)give(&rig, 0, "in", payload);
     }
+    CHECK(pipeline_wants_prefetch(rig.pipeline));
+    pipeline_prefetch(rig.pipeline, bytes_of(payload, strlen(payload)));       /* and it does not count */
     CHECK_INT((int64_t)pipeline_measure(rig.pipeline), 10);
     CHECK_INT((int64_t)pipeline_operator(rig.pipeline, 1).partitions, LIMIT_PARTITIONS_MAX);
     pipeline_advance(rig.pipeline, 2000);
@@ -704,6 +706,8 @@ TEST(of_more_than_a_million_keys_in_one_second_the_oldest_go_and_are_counted)
     (void)pipeline_measure(rig.pipeline);
     CHECK_INT((int64_t)pipeline_operator(rig.pipeline, 1).events_out, LIMIT_PARTITIONS_MAX);
     CHECK(!pipeline_has_state(rig.pipeline));
+    pipeline_prefetch(rig.pipeline, bytes_of(payload, strlen(payload)));
+    CHECK(!pipeline_wants_prefetch(rig.pipeline));
     rig_close(&rig);
 }
 
