@@ -332,6 +332,7 @@ static void open_sessions(struct node *node)
 {
     struct plan_policy policy = PLAN_POLICY_DEFAULT;
     policy.forget_after_ms = seconds_ms(node->config.options->worker_forget_after);
+    policy.remove_after_ms = seconds_ms(node->config.options->worker_remove_after);
     policy.state_wait_ms = seconds_ms(node->config.options->state_wait);
     policy.balance_after_ms = seconds_ms(node->config.options->rebalance_after);
     node->leader_rpc = leader_rpc_new(&node->backend);

@@ -122,6 +122,7 @@ static const char *times_problem(const struct coordinator_options *o)
         return "--heartbeat-timeout must be above --heartbeat-interval, that at least 0.001, and both at most 2592000";
     if (o->reconnect_grace < 0 || o->reconnect_grace > LIMIT_OPTION_SECONDS_MAX) return "--reconnect-grace must be from 0 to 2592000";
     if (o->worker_forget_after < 0 || o->worker_forget_after > LIMIT_OPTION_SECONDS_MAX) return "--worker-forget-after must be from 0 to 2592000";
+    if (o->worker_remove_after < 0 || o->worker_remove_after > LIMIT_OPTION_SECONDS_MAX) return "--worker-remove-after must be from 0 to 2592000";
     if (o->state_wait < 0 || o->state_wait > LIMIT_OPTION_SECONDS_MAX) return "--state-wait must be from 0 to 2592000";
     if (o->rebalance_after < 0 || o->rebalance_after > LIMIT_OPTION_SECONDS_MAX) return "--rebalance-after must be from 0 to 2592000";
     if (o->ping_interval_ms < 10 || o->ping_interval_ms > 60000) return "--ping-interval-ms must be from 10 to 60000";

@@ -297,7 +297,9 @@ static void plan_lost_worker(struct planner *p, const struct worker *worker)
     const struct plan_policy *policy = p->in->policy;
     if (worker->status == WORKER_DRAINING && is_due(p, worker->lost_at_ms, policy->settle_ms))
         add_worker_command(p, COMMAND_WORKER_SETTLED, worker);
-    if (worker->status == WORKER_UNHEALTHY && is_due(p, worker->lost_at_ms, policy->forget_after_ms))
+    bool may_go = policy->remove_after_ms != 0 && worker->status != WORKER_DRAINING && worker_pipelines(worker) == 0;
+    if (may_go && is_due(p, worker->lost_at_ms, policy->remove_after_ms)) add_worker_command(p, COMMAND_WORKER_REMOVED, worker);
+    else if (worker->status == WORKER_UNHEALTHY && is_due(p, worker->lost_at_ms, policy->forget_after_ms))
         add_worker_command(p, COMMAND_WORKER_DEAD, worker);
 }
 

@@ -11,6 +11,7 @@
 struct plan_policy {
     uint64_t settle_ms;                /* after a loss, the word "unhealthy" waits at most this long */
     uint64_t forget_after_ms;          /* unhealthy -> dead */
+    uint64_t remove_after_ms;          /* a worker that is lost for so long is deleted; 0: never */
     uint64_t stuck_ms;                 /* an assignment that reports nothing for so long is given up */
     uint64_t outage_ms;                /* an update that has replaced what ran and waits for its connectors so long is taken back */
     uint64_t handover_ms;              /* a source that is told to stop has so long; above the 3 s that a worker takes at most */

@@ -70,7 +70,8 @@ def test_help_and_version_everywhere(command):
     ["coordinator", "extra"], ["coordinator", "--tls-cert", "a"], ["coordinator", "--raft-peers", "http://127.0.0.1:1,http://127.0.0.1:3"],
     ["coordinator", "--raft-election-ms", "100"], ["coordinator", "--raft-join"], ["coordinator", "--raft-bind", "here"], ["members", "nobody"],
     ["coordinator", "--join", "http://127.0.0.1:1", "--raft-join"], ["members", "add"], ["coordinator", "--raft-node-id", "7", "--raft-peers", "http://127.0.0.1:1"],
-    *(["coordinator", f"--{flag}", value] for flag in ("heartbeat-timeout", "reconnect-grace", "worker-forget-after") for value in ("2592001", "1e300", "-1")),
+    *(["coordinator", f"--{flag}", value] for flag in ("heartbeat-timeout", "reconnect-grace", "worker-forget-after", "worker-remove-after")
+      for value in ("2592001", "1e300", "-1")),
     ["coordinator", "--heartbeat-interval", "1e-9"], ["coordinator", "--scaling-up-threshold", "-1"], ["coordinator", "--tls-client-key", "k"],
     ["top", "--interval", "1e300"], ["get", "workers", "--tls-client-key", "k"],
     ["coordinator", "--rate-limit", "1000001"], ["server", "--rate-limit", "1000001"],

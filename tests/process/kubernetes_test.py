@@ -76,6 +76,7 @@ def test_kustomize_has_what_the_chart_has(chart, overlay):
     again = "helm template perun deploy/helm/perun -f deploy/k8s/base/values.yaml >deploy/k8s/base/perun.yaml"
     assert overlay("single") == chart("-f", KUSTOMIZE / "base/values.yaml"), again
     assert overlay("ha") == chart("--set", "existingSecret=perun"), f"{again}; or overlays/ha differs"
+    assert overlay("diskless") == chart("--set", "existingSecret=perun,workers.kind=Deployment"), f"{again}; or overlays/diskless differs"
 
 
 def test_what_the_readme_installs_is_made_of_its_own_commands(tools, chart, overlay):
@@ -85,10 +86,11 @@ def test_what_the_readme_installs_is_made_of_its_own_commands(tools, chart, over
         dry += " --dry-run=client -o yaml" if " create " in dry else ""
         return objects(run("bash", "-ec", dry, cwd=ROOT, env={**os.environ, "PATH": f"{tools}:{os.environ['PATH']}"}))
     text = (KUSTOMIZE / "README.md").read_text()
-    own, small, ha, secret, base = map(made, re.findall(r"^(?:helm|kubectl apply|kubectl create secret generic perun-).*", text, re.M))
+    own, small, ha, deployment, diskless, secret, base = map(made, re.findall(r"^(?:helm|kubectl apply|kubectl create secret generic perun-).*", text, re.M))
     assert own["StatefulSet", "perun-worker"]["spec"]["template"]["spec"]["containers"][0]["image"] == "registry.example.com/perun:0.1.0"
     assert small["StatefulSet", "perun-coordinator"]["spec"]["replicas"] == 1
     assert ha == overlay("ha") and base == overlay("single")
+    assert diskless == overlay("diskless") and ("Deployment", "perun-worker") in deployment
     mounted = [v.get("secret", {}).get("secretName") for v in ha["StatefulSet", "perun-worker"]["spec"]["template"]["spec"]["volumes"]]
     assert [name in mounted for _, name in secret] == [True]
     service, port = re.search(r"kubectl port-forward service/(\S+) (\d+)", text).groups()
@@ -114,20 +116,23 @@ def test_coordinators_get_the_right_to_watch_pods_when_they_are_to(chart):
 
 
 class Pod:
-    """One pod of a StatefulSet, as the kubelet would start it, at an address of loopback."""
+    """One pod of a StatefulSet or a Deployment, as the kubelet would start it, at an address of loopback."""
 
     def __init__(self, cluster, owner, number, address):
         spec = owner["spec"]["template"]["spec"]
         self.cluster, self.address, self.owner = cluster, address, owner["metadata"]["name"]
-        self.name = f"{self.owner}-{number}"
-        self.labels = {**owner["spec"]["template"]["metadata"]["labels"], "apps.kubernetes.io/pod-index": str(number)}
+        is_numbered = owner["kind"] == "StatefulSet"
+        self.name = f"{self.owner}-{number}" if is_numbered else f"{self.owner}-7c9d5b6f48-x{number:04}"
+        self.labels = {**owner["spec"]["template"]["metadata"]["labels"], **({"apps.kubernetes.io/pod-index": str(number)} if is_numbered else {})}
         self.container = spec["containers"][0]
         self.ports = {port["name"]: port["containerPort"] for port in self.container["ports"]}
-        self.disks = {claim["metadata"]["name"]: {} for claim in owner["spec"]["volumeClaimTemplates"]}
-        for volume in spec.get("volumes", []):
+        self.disks = {claim["metadata"]["name"]: {} for claim in owner["spec"].get("volumeClaimTemplates", [])}
+        self.disks |= {volume["name"]: {} for volume in spec["volumes"] if "emptyDir" in volume}
+        for volume in [volume for volume in spec["volumes"] if "emptyDir" not in volume]:
             secret = volume["secret"]
             data = cluster.secret(secret["secretName"], secret.get("optional"))
             self.disks[volume["name"]] = {item["path"]: data[item["key"]] for item in secret["items"]} if "items" in secret else data
+        assert self.disks.keys() == {mount["name"] for mount in self.container["volumeMounts"]}
         self.process = None
 
     def value(self, variable):
@@ -176,11 +181,16 @@ class Cluster:
         self.objects, self.folder = found, folder
         self.network = f"127.{random.randrange(64, 128)}.{random.randrange(256)}"
         self.pods = []
-        scaled = {o["spec"]["scaleTargetRef"]["name"]: o["spec"]["minReplicas"] for o in self.of("HorizontalPodAutoscaler")}
-        for owner in self.of("StatefulSet"):
+        scalers = [o["spec"] for o in self.of("HorizontalPodAutoscaler")]
+        scaled = {(scaler["scaleTargetRef"]["kind"], scaler["scaleTargetRef"]["name"]): scaler["minReplicas"] for scaler in scalers}
+        for owner in self.of("StatefulSet") + self.of("Deployment"):
             first = owner["spec"].get("ordinals", {}).get("start", 0)
-            for number in range(first, first + (owner["spec"].get("replicas") or scaled[owner["metadata"]["name"]])):
-                self.pods.append(Pod(self, owner, number, f"{self.network}.{len(self.pods) + 1}"))
+            for number in range(first, first + (owner["spec"].get("replicas") or scaled[owner["kind"], owner["metadata"]["name"]])):
+                self.add(owner, number)
+
+    def add(self, owner, number):
+        self.pods.append(Pod(self, owner, number, f"{self.network}.{len(self.pods) + 1}"))
+        return self.pods[-1]
 
     def of(self, kind):
         return [o for (k, _), o in self.objects.items() if k == kind]
@@ -225,8 +235,12 @@ def make(tmp_path):
         print(f"{pod.name}:", *pod.process.lines[-LAST_LINES:], sep="\n")          # pytest shows it beside a failure
 
 
-def test_the_chart_becomes_a_cluster(chart, make):
-    cluster = make(chart("--set", "coordinators.settings.ping-misses=50,workers.settings.ping-misses=50"))          # patient, as `Cluster` is
+PATIENT = "coordinators.settings.ping-misses=50,workers.settings.ping-misses=50"          # as the `Cluster` of other tests is
+
+
+@pytest.mark.parametrize("workers_kind", ["StatefulSet", "Deployment"])
+def test_the_chart_becomes_a_cluster(chart, make, workers_kind):
+    cluster = make(chart("--set", f"{PATIENT},workers.kind={workers_kind}"))
     for pod in cluster.pods:
         pod.start()
     coordinators, workers = ([pod for pod in cluster.pods if pod.owner == f"perun-{role}"] for role in ("coordinator", "worker"))
@@ -249,6 +263,34 @@ def test_the_chart_becomes_a_cluster(chart, make):
     assert not cluster.allows(workers[0], coordinators[0], "raft")
     for pod in reversed(cluster.pods):
         assert pod.process.terminate() == 0, pod.process.lines[-5:]
+
+
+def test_pods_of_a_deployment_leave_what_is_remembered_to_others_and_are_not_listed_for_ever(chart, make):
+    cluster = make(chart("--set", f"{PATIENT},workers.kind=Deployment,coordinators.replicas=1,coordinators.settings.worker-remove-after=1"))
+    for pod in cluster.pods:
+        pod.start()
+    wait_until(lambda: all(pod.answers("readinessProbe") for pod in cluster.pods), what="all to be ready")
+    api = cluster.api()
+    source = "stream Threes = E.window(3).aggregate(n: count()).emit(n: n)\n"
+    assert api.post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": source}]}).status == 201
+
+    def settled():
+        """The pod that runs it, once only living ones are listed, and another one follows it."""
+        living = {pod.name: pod for pod in cluster.pods if pod.owner == "perun-worker" and pod.process.is_alive()}
+        if {w["id"] for w in api.get("workers").json["workers"]} != living.keys():
+            return None
+        pipeline = api.get("pipelines/g/p").json
+        return pipeline["status"] == "Running" and (pipeline["standby"] or {}).get("in_sync") and living.get(pipeline["worker_id"])
+
+    def outputs():
+        return api.post("pipeline-groups/g/inject", {"event_type": "E"}).json["worker_response"]["output_events"]
+    for number, end in enumerate((Process.terminate, Process.kill), 2):
+        owner = wait_until(settled, what="a standby, and no worker that is gone")
+        assert outputs() == []
+        end(owner.process)
+        cluster.add(cluster.objects["Deployment", "perun-worker"], number).start()
+    wait_until(settled, what="a standby, and no worker that is gone")
+    assert [output["fields"]["n"] for output in outputs()] == [3]
 
 
 def test_one_coordinator_becomes_three_with_the_commands_of_the_readme(tools, overlay, make):

@@ -19,12 +19,13 @@ coordinators:
   pod: {}                       # more of the pods' spec: nodeSelector, tolerations, priorityClassName, imagePullSecrets ...
 
 workers:
+  kind: StatefulSet             # each with a disk. Deployment: none; what pipelines remember is with their standbys only (deploy/k8s/README.md)
   replicas: 2
   maxReplicas: 6                # above `replicas`: as many as their processor time asks for (needs metrics-server)
   cpuPercent: 70                # of what they request, on average
   settings: {}                  # flags of `perun server`
   zone: spec.nodeName           # a standby runs in another zone. From Kubernetes 1.35 on: metadata.labels['topology.kubernetes.io/zone']
-  storage: 1Gi
+  storage: 1Gi                  # of a StatefulSet
   storageClass: null
   resources:
     requests: { cpu: 500m, memory: 128Mi }

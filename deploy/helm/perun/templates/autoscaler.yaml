@@ -6,7 +6,7 @@ metadata:
   labels:
     {{- include "perun.selector" . | nindent 4 }}
 spec:
-  scaleTargetRef: { apiVersion: apps/v1, kind: StatefulSet, name: {{ .Release.Name }}-worker }
+  scaleTargetRef: { apiVersion: apps/v1, kind: {{ .Values.workers.kind }}, name: {{ .Release.Name }}-worker }
   minReplicas: {{ .Values.workers.replicas }}
   maxReplicas: {{ .Values.workers.maxReplicas }}
   metrics:

@@ -72,6 +72,9 @@ spec:
             {{- with .Values.coordinators.settings }}
             {{- include "perun.settings" . | trim | nindent 12 }}
             {{- end }}
+            {{- if and (eq .Values.workers.kind "Deployment") (not (hasKey .Values.coordinators.settings "worker-remove-after")) }}
+            - --worker-remove-after=600          # each pod has a new name
+            {{- end }}
           env:
             - name: PERUN_RAFT_PEERS
               value: {{ join "," $peers }}

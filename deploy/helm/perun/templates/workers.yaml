@@ -1,4 +1,5 @@
 {{- $name := printf "%s-worker" .Release.Name -}}
+{{- $hasDisk := eq .Values.workers.kind "StatefulSet" -}}
 apiVersion: v1
 kind: Service
 metadata:
@@ -13,19 +14,31 @@ spec:
   ports:
     - { name: metrics, port: 9090, targetPort: metrics }
 ---
+{{- if $hasDisk }}
 # A worker that comes back has its name and its disk again, and with them what its pipelines remember. SIGTERM hands pipelines over: no preStop.
+{{- else }}
+# No worker comes back: what its pipelines remember is with their standbys. SIGTERM hands pipelines over: no preStop.
+{{- end }}
 apiVersion: apps/v1
-kind: StatefulSet
+kind: {{ .Values.workers.kind }}
 metadata:
   name: {{ $name }}
   labels:
     {{- include "perun.selector" . | nindent 4 }}
 spec:
+  {{- if $hasDisk }}
   serviceName: {{ $name }}
+  {{- end }}
   {{- if le (int .Values.workers.maxReplicas) (int .Values.workers.replicas) }}
   replicas: {{ .Values.workers.replicas }}
   {{- end }}
+  {{- if $hasDisk }}
   podManagementPolicy: Parallel         # after an outage all of them bring back what they have, not one after the other
+  {{- else }}
+  strategy:
+    rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }          # who takes over is there first
+  minReadySeconds: 30                   # as long as a pod may take to stop: never a pipeline and its standby
+  {{- end }}
   selector:
     matchLabels:
       {{- include "perun.selector" . | nindent 6 }}
@@ -48,7 +61,9 @@ spec:
             - --worker-id=$(NAME)
             - --label=zone=$(ZONE)
             - --workdir=/data
+            {{- if $hasDisk }}
             - --state-dir=/data/state
+            {{- end }}
             - --secrets-dir=/secret
             - --metrics
             {{- with .Values.workers.settings }}
@@ -70,7 +85,11 @@ spec:
       volumes:
         - name: secret          # what connectors name: "password": "file:plant-password"
           secret: { secretName: {{ .Release.Name }}-connectors, optional: true }
+  {{- if $hasDisk }}
   {{- include "perun.disk" .Values.workers | nindent 2 }}
+  {{- else }}
+        - { name: data, emptyDir: {} }
+  {{- end }}
 ---
 # One at a time: never a pipeline and its standby.
 apiVersion: policy/v1

@@ -217,6 +217,20 @@ TEST(after_the_time_limit_what_waits_is_shown_unplaced)
     world_free(&w);
 }
 
+TEST(a_worker_that_stays_away_is_deleted_if_that_is_wanted)
+{
+    struct world w;
+    world_init(&w);
+    w.policy.remove_after_ms = 600000;
+    CHECK(world_join(&w, "w1", 1) == 0 && world_join(&w, "w2", 1) == 0 && world_lose(&w, "w1") == 0);
+    world_pass(&w, 600000 - 1);
+    CHECK_STR(world_plan(&w), "");
+    world_pass(&w, 1);
+    CHECK_INT(world_run(&w), 1);
+    CHECK(worker(&w, "w1") == NULL && worker(&w, "w2") != NULL);
+    world_free(&w);
+}
+
 TEST(a_stale_end_of_a_loss_changes_nothing)
 {
     struct world w;

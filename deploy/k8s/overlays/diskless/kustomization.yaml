@@ -1,0 +1,23 @@
+# As `ha`, with workers as a Deployment: they have no disks, and what pipelines remember is with their standbys.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+resources: [../ha]
+patches:
+  - target: { kind: StatefulSet, name: perun-worker }
+    options: { allowKindChange: true }
+    patch: |
+      - { op: replace, path: /kind, value: Deployment }
+      - { op: remove, path: /spec/serviceName }
+      - { op: remove, path: /spec/podManagementPolicy }
+      - { op: remove, path: /spec/volumeClaimTemplates }
+      - { op: add, path: /spec/strategy, value: { rollingUpdate: { maxSurge: 1, maxUnavailable: 0 } } }
+      - { op: add, path: /spec/minReadySeconds, value: 30 }
+      - { op: add, path: /spec/template/spec/volumes/-, value: { name: data, emptyDir: {} } }
+      - { op: test, path: /spec/template/spec/containers/0/args/6, value: --state-dir=/data/state }
+      - { op: remove, path: /spec/template/spec/containers/0/args/6 }
+  - target: { kind: HorizontalPodAutoscaler, name: perun-worker }
+    patch: |
+      - { op: replace, path: /spec/scaleTargetRef/kind, value: Deployment }
+  - target: { kind: StatefulSet, name: perun-coordinator }
+    patch: |
+      - { op: add, path: /spec/template/spec/containers/0/args/-, value: --worker-remove-after=600 }
