@@ -46,6 +46,7 @@ parameters:
   node_id: {schema: {type: integer, minimum: 1}, description: number of a coordinator}
   offset: {schema: Count, description: entries to leave out before}
   operator: {schema: Count, description: only inputs that end or wait in this line of the program}
+  operators: {schema: {type: string, pattern: /}, description: "GROUP/PIPELINE: also what the operators of this one have counted, each second"}
   payload: {schema: boolean, description: "with payloads and values; default: if the role is operator or more"}
   pipeline: {schema: string, description: "name of an instance: px, or px#0 if it has replicas"}
   rate: {schema: Count, description: at most so many inputs a second are shown}

@@ -66,20 +66,23 @@ export async function* stream(path, signal, silenceMs) {
 
 const SILENCE_MS = 4000;                                    // counters come each second
 
-// `on.fact` gets the facts of the history, `on.counters` and `on.members` those of each second; `on.broken` is awaited between two streams.
-// An id stands with the last of the facts that one change brought: after a break the others come again, and are left out.
-export async function follow(since, on, signal) {
-  for (let taken = 0; !signal.aborted;) {
-    let again = taken;
+// `on.fact` gets the facts of the history; `on.counters`, `on.members` and, of the pipeline `path` if there is one, `on.operators` those of each
+// second; `on.broken` is awaited between two streams. `place` is how far it has come, and where the next one goes on:
+// an id stands with the last of the facts that one change brought, so after a break those `taken` since come again, and are left out.
+export async function follow(place, path, on, signal) {
+  const wanted = `counters=1&members=1${path ? `&operators=${encodeURIComponent(path)}` : ''}`;
+  while (!signal.aborted) {
+    let again = place.taken;
     try {
-      for await (const [name, data, hasId] of stream(`/events/stream?counters=1&members=1&since=${since}`, signal, SILENCE_MS)) {
+      for await (const [name, data, hasId] of stream(`/events/stream?${wanted}&since=${place.since}`, signal, SILENCE_MS)) {
+        if (signal.aborted) return;
         if (!data.index) {
           on[name]?.(data);
           if (data.stale_since && bases.length > 1) { elsewhere(); break; }       // another coordinator may know a leader
           continue;
         }
-        if (again > 0) again--; else { on.fact(data); taken++; }
-        if (hasId) { since = data.index; taken = 0; }
+        if (again > 0) again--; else { on.fact(data); place.taken++; }
+        if (hasId) Object.assign(place, { since: data.index, taken: 0 });
       }
     } catch (e) { if (e instanceof Refused) elsewhere(); }  // one of an older version has no counters
     if (signal.aborted) return;

@@ -1,12 +1,12 @@
 // Why does it not run, and what happened to it?
 import { html, icon, render, rate, count, clock, $ } from './dom.js';
-import { state, watch, WORDS } from './store.js';
+import { state, watch, watchOperators, WORDS } from './store.js';
 import { get, send } from './api.js';
 import { colour } from './vpl.js';
 import { about, stories, tell } from './stories.js';
 import { mount as trace, mark } from './trace.js';
 
-const RETRY_MS = 1000, LOOK_MS = 1000;
+const RETRY_MS = 1000;
 
 export const title = ([group, name]) => `${group}/${name}`;
 
@@ -65,7 +65,7 @@ const program = (source, counts, problem) => html`<header><h2>Program</h2></head
 
 export function mount(root, [group, name]) {
   const path = `${group}/${name}`, shown = { base: name.replace(/#\d+$/, ''), version: 0, refused: '' };
-  let source = null, isGone = false, problem = '', again = 0, looking = 0;
+  let source = null, isGone = false, problem = '', again = 0;
   const counts = { ended: new Map(), flowing: new Map() };
   render(root, html`<div id="head"></div><div class="two"><section class="panel" id="program"></section>
     <section class="panel" id="live"></section><section><h2>What happened to it</h2><ol class="brief" id="past"></ol></section></div>`);
@@ -115,14 +115,11 @@ export function mount(root, [group, name]) {
     render($('#program'), program(source, counts, problem));
   });
   $('#program').onclick = e => { if (e.target.dataset.line) showLine(Number(e.target.dataset.line)); };
-  const look = async () => {
-    try {
-      if (source && !document.hidden) counts.flowing = flow((await get(`/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}`)).operators || []);
-    } catch { counts.flowing = new Map(); }                 // it runs nowhere: the page says so
-    if (looking !== null) looking = setTimeout(look, LOOK_MS);
-  };
+  const uncount = watchOperators(path, operators => {
+    counts.flowing = flow(operators);
+    render($('#program'), program(source, counts, problem));
+  });
   load();
-  look();
   const stop = watch(update);
-  return () => { stop(); untrace(); clearTimeout(again); clearTimeout(looking); looking = null; root.onchange = null; };
+  return () => { stop(); untrace(); uncount(); clearTimeout(again); root.onchange = null; };
 }

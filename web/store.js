@@ -112,10 +112,20 @@ async function past() {
   }
 }
 
+let focus = null, reopen = () => {};
+
+// The stream also brings what the operators of this pipeline count, until the function that is returned is called.
+export function watchOperators(path, show) {
+  focus = { path, show };
+  reopen();
+  return () => { focus = null; reopen(); };
+}
+
 export async function start() {
-  let since = 0, applied = 0;
+  const place = { since: 0, taken: 0 };
+  let applied = 0;
   await guarded(async () => {
-    [state.events, since] = await past();
+    [state.events, place.since] = await past();
     state.losses = (await Promise.all(LOSSES.map(kind => get(`/events?last=100&kind=${kind}`)))).flatMap(answer => answer.events);
     await connectors();
   });
@@ -126,7 +136,7 @@ export async function start() {
     if (LOSSES.includes(event.kind)) state.losses.push(event);
     if (state.events.length > 10000) state.events.splice(0, 1000);          // as many as the cluster keeps
     if (/^connector_/.test(event.kind)) reconnected();
-    since = event.index; stir();
+    stir();
   };
   // The state has changed without an event, or another coordinator answers now.
   const count = news => {
@@ -134,10 +144,13 @@ export async function start() {
     applied = news.applied_index;
     measure(news);
   };
-  const on = { fact: take, counters: count, members: news => guarded(() => meet(news)), broken: () => guarded(look) };        // the last one finds out why
+  const on = { fact: take, counters: count, members: news => guarded(() => meet(news)), operators: news => focus?.show(news.operators || []),
+    broken: () => guarded(look) };                           // finds out why
+  const open = () => { stream = new AbortController(); follow(place, focus?.path, on, stream.signal); };
+  reopen = () => { if (stream) { stream.abort(); open(); } };
   const listen = () => {
     if (document.hidden) { stream?.abort(); stream = null; }
-    else if (!stream) { stream = new AbortController(); follow(since, on, stream.signal); refresh(); }
+    else if (!stream) { open(); refresh(); }
   };
   document.addEventListener('visibilitychange', listen);
   addEventListener('pagehide', () => { stream?.abort(); stream = null; });

@@ -1,6 +1,7 @@
 /* What the handlers of routes.def share. */
 #pragma once
 
+#include "common/net/http_client.h"
 #include "coordinator/api/api.h"
 #include "coordinator/api/compile.h"
 #include "coordinator/api/view.h"
@@ -20,6 +21,8 @@ void api_respond_page(struct request *req, const char *key, void *const *items, 
 
 /* "pipelines": what each counts, if that has changed since this revision of the telemetry. */
 void api_put_metrics(struct json_writer *w, const struct backend *backend, uint64_t since);
+/* "events_late", "operators_total" and "operators" out of a worker's answer to "metrics"; null without one (NULL), or if it failed. */
+void api_put_operators(struct json_writer *w, const struct http_response *response);
 
 #define API_STREAM_UNSENT_BYTES_MAX (1u << 20)     /* a slower reader is closed */
 /* Server-sent events follow, and who frees req counts api->streams_count down. False: req is answered. */

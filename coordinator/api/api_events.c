@@ -1,11 +1,14 @@
 /* The history of the cluster: in pages, and as a stream of server-sent events. */
 #include <inttypes.h>
 
+#include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "coordinator/api/api_common.h"
+#include "coordinator/api/inject.h"
 
 #define STREAM_COMMENT_MS 15000u
 #define STREAM_COUNTERS_MS 1000u
+#define STREAM_ANSWER_MS 3000u          /* of a worker */
 
 static uint64_t last_index(const struct control *control)
 {
@@ -106,13 +109,20 @@ void api_events_list(struct request *req)
 }
 
 /* ---- stream ---- */
+struct question {                      /* to a worker; freed by its answer, which may come after the end of the stream */
+    struct stream *stream;             /* NULL: that has ended */
+    struct http_client_request *call;
+};
+
 struct stream {
     struct list node;
     struct request *req;
     uint64_t sent_index;
     uint64_t sent_revision;            /* of the telemetry */
-    struct net_timer *comment, *counters, *members;
+    struct net_timer *comment, *counters, *members, *operators;
     bool awaits_members;
+    const char *group, *pipeline;      /* whose operators are wanted */
+    struct question *question;         /* NULL: none is on its way */
 };
 
 static void stream_free(void *state)
@@ -122,7 +132,11 @@ static void stream_free(void *state)
     net_timer_stop(&stream->comment);
     net_timer_stop(&stream->counters);
     net_timer_stop(&stream->members);
+    net_timer_stop(&stream->operators);
     list_remove(&stream->node);
+    if (stream->question == NULL) return;
+    stream->question->stream = NULL;
+    http_client_cancel(stream->question->call);
 }
 
 bool api_stream_begin(struct request *req)
@@ -238,26 +252,84 @@ void api_events_stream_members(struct api *api, struct text members)
     }
 }
 
+/* May free the stream. */
+static void send_operators(struct stream *stream, const struct http_response *response)
+{
+    OWNED(text_builder) piece = { 0 };
+    struct json_writer w = json_writer_of(&piece);
+    text_append_cstr(&piece, "event: operators\ndata: ");
+    json_begin_object(&w);
+    api_put_operators(&w, response);
+    json_end_object(&w);
+    text_append_cstr(&piece, "\n\n");
+    stream_put(stream, text_builder_view(&piece));
+}
+
+static void on_operators_answer(void *arg, const struct http_response *response)
+{
+    struct question *question = arg;
+    struct stream *stream = question->stream;
+    free(question);
+    if (stream == NULL) return;
+    stream->question = NULL;
+    send_operators(stream, response);
+}
+
+/* Only the worker that runs the pipeline knows them. */
+static void on_operators(void *arg)
+{
+    struct stream *stream = arg;
+    if (stream->question != NULL) return;
+    const struct group *group = control_group(backend_control(stream->req->backend), stream->group);
+    const struct instance *instance = group == NULL ? NULL : group_instance(group, stream->pipeline);
+    const struct worker *worker = inject_runner(instance);
+    if (worker == NULL) {
+        send_operators(stream, NULL);
+        return;
+    }
+    stream->req->deadline_ms = clock_monotonic_ms() + STREAM_ANSWER_MS;
+    stream->question = mem_zalloc(sizeof *stream->question);
+    stream->question->stream = stream;
+    stream->question->call = inject_call(stream->req, worker, instance->pipeline_id, "metrics", TEXT(""), on_operators_answer, stream->question);
+}
+
+/* ?operators=GROUP/PIPELINE; both stay NULL without it. False: req is answered with 400. */
+static bool read_pipeline(struct request *req, const char **group, const char **pipeline)
+{
+    struct text path;
+    if (!http_request_query(req->received, "operators", &path)) return true;
+    char *copy = arena_strndup(&req->arena, path.data, path.length), *slash = strchr(copy, '/');
+    if (slash == NULL) {
+        request_fail(req, 400, "invalid_parameter", "operators must be GROUP/PIPELINE");
+        return false;
+    }
+    *slash = '\0';
+    *group = copy;
+    *pipeline = slash + 1;
+    return true;
+}
+
 void api_events_stream(struct request *req)
 {
     struct text resume;
+    const char *group = NULL, *pipeline = NULL;
     bool has_counters, has_members;
     uint64_t since = last_index(backend_control(req->backend));
     if (!api_query_u64(req, "since", JSON_INTEGER_MAX, &since) || !api_query_bool(req, "counters", &has_counters)) return;
-    if (!api_query_bool(req, "members", &has_members)) return;
+    if (!api_query_bool(req, "members", &has_members) || !read_pipeline(req, &group, &pipeline)) return;
     if (http_request_header(req->received, "last-event-id", &resume) && text_parse_u64(resume, JSON_INTEGER_MAX, &since) != 0) {
         request_fail(req, 400, "invalid_parameter", "last-event-id must be an index");
         return;
     }
     if (!api_stream_begin(req)) return;
     struct stream *stream = request_state(req, sizeof *stream);
-    stream->req = req;
-    stream->sent_index = since;
+    *stream = (struct stream){ .req = req, .sent_index = since, .group = group, .pipeline = pipeline };
     list_append(&req->api->streams, &stream->node);
     req->free_state = stream_free;
     req->on_gone = on_stream_gone;
     stream->comment = net_timer_start(req->backend->loop, STREAM_COMMENT_MS, STREAM_COMMENT_MS, on_comment, stream);
     if (has_counters) stream->counters = net_timer_start(req->backend->loop, 1, STREAM_COUNTERS_MS, on_counters, stream);
     if (has_members) stream->members = net_timer_start(req->backend->loop, 1, STREAM_COUNTERS_MS, on_members, stream);
+    if (group != NULL) stream->operators = net_timer_start(req->backend->loop, 1, STREAM_COUNTERS_MS, on_operators, stream);
     stream_send(stream, backend_control(req->backend));
 }

@@ -12,31 +12,32 @@ void api_topology(struct request *req)
 }
 
 /* ---- one pipeline: its placement, and what only the worker that runs it knows: what its operators let by and remember ---- */
-/* `numbers`: the worker's answer; NULL: it did not give one. */
-static void respond_pipeline(struct request *req, const struct json *numbers)
+void api_put_operators(struct json_writer *w, const struct http_response *response)
 {
+    struct json *numbers = NULL;
+    struct json_error why;
+    if (response != NULL && response->error == 0 && response->status == 200 && json_parse(&numbers, response->body, &why) != 0) numbers = NULL;
+    static const char *const shown[] = { "events_late", "operators_total", "operators" };
+    for (size_t i = 0; i < ARRAY_COUNT(shown); i++) {
+        json_put_key(w, shown[i]);
+        json_put_value(w, json_get(numbers, shown[i]));
+    }
+    json_free(numbers);
+}
+
+/* `response` NULL: there is no worker to ask. */
+static void respond_pipeline(void *arg, const struct http_response *response)
+{
+    struct request *req = arg;
     const struct instance *instance = api_instance(req);
     if (instance == NULL) return;
     struct json_writer *w = request_json(req);
     json_begin_object(w);
     json_field_cstr(w, "group", instance->group->name);
     view_placement(w, backend_control(req->backend), instance);
-    static const char *const shown[] = { "events_late", "operators_total", "operators" };
-    for (size_t i = 0; i < ARRAY_COUNT(shown); i++) {
-        json_put_key(w, shown[i]);
-        json_put_value(w, json_get(numbers, shown[i]));
-    }
+    api_put_operators(w, response);
     json_end_object(w);
     request_respond_json(req, 200);
-}
-
-static void on_numbers(void *arg, const struct http_response *response)
-{
-    struct json *numbers = NULL;
-    struct json_error why;
-    if (response->error == 0 && response->status == 200 && json_parse(&numbers, response->body, &why) != 0) numbers = NULL;
-    respond_pipeline(arg, numbers);
-    json_free(numbers);
 }
 
 void api_pipeline_get(struct request *req)
@@ -45,7 +46,7 @@ void api_pipeline_get(struct request *req)
     if (instance == NULL) return;
     const struct worker *worker = inject_runner(instance);
     if (worker == NULL) respond_pipeline(req, NULL);
-    else inject_call(req, worker, instance->pipeline_id, "metrics", TEXT(""), on_numbers, req);
+    else inject_call(req, worker, instance->pipeline_id, "metrics", TEXT(""), respond_pipeline, req);
 }
 
 /* What only the worker that runs it can answer is answered by that. */

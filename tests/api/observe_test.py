@@ -242,6 +242,27 @@ def test_counters_come_each_second_and_only_those_that_have_changed(fresh, joine
     connection.close()
 
 
+def test_operators_are_null_in_the_stream_while_nobody_knows_them(fresh, joined):
+    coordinator = fresh.coordinators[0]
+    is_error(coordinator.api.get("events/stream?operators=px"), 400, "invalid_parameter")
+    with socket.create_server(("127.0.0.1", 0)) as mute:
+        mute.settimeout(PATIENCE_S)
+        joined(coordinator, "w-1", address=f"http://127.0.0.1:{mute.getsockname()[1]}")
+        assert coordinator.api.post("pipeline-groups", spec("grp", ("px",))).status == 201
+        connection, response = open_stream(coordinator.api, "?operators=grp/px")
+        with mute.accept()[0] as question:                            # the reader leaves while the worker is asked
+            response.close()
+            connection.close()
+            question.settimeout(PATIENCE_S)
+            while question.recv(4096):
+                pass
+    for path in "grp/px", "grp/other", "other/px":
+        connection, response = open_stream(coordinator.api, f"?operators={path}")
+        events = (read_events(response, 1)[0] for _ in range(10))
+        assert next(data for _, kind, data in events if kind == "operators") == {"events_late": None, "operators_total": None, "operators": None}
+        connection.close()
+
+
 def test_the_stream_of_a_follower_has_the_members_as_the_leader_sees_them_and_says_when_there_is_none(trio):
     leader = trio.wait_leader()
     follower, other = (c for c in trio.coordinators if c is not leader)

@@ -240,6 +240,29 @@ def test_inputs_are_shown_with_what_stops_them(single, page):
     assert page.problems == []
 
 
+def test_the_counters_of_operators_change_while_the_screen_asks_for_nothing(single, page):
+    deploy_filters(single, 2)
+    page.open(f"{single.coordinators[0].url}/ui/")
+    page.wait_text("No input lost", "main")
+    source, sent = Source(single.broker.port, []), [0, 0]
+
+    def is_quiet(n):
+        before = len(page.requests)
+        for _ in range(2):
+            source.client.publish(f"in/{n}", '{"event_type":"SensorReading","temperature":75.5}', qos=1).wait_for_publish(10)
+            sent[n] += 1
+            page.wait_text(f"{sent[n]} in, {sent[n]} out", "#program")
+        return len(page.requests) == before
+    for n in 0, 1:                                                    # the stream goes along from screen to screen
+        page.run(f"location.hash = '#/p/filters/p{n}'")
+        page.wait_text(f"p{n}", "h1")
+        page.wait_text("0 in, 0 out", "#program")
+        wait_until(lambda n=n: is_quiet(n), 60, "two changes without a request")
+    source.close()
+    assert [url for url in page.requests if re.search(r"/pipelines/filters/p\d$", url)] == []
+    assert page.problems == []
+
+
 def test_a_trace_goes_along_with_its_pipeline_and_stands_still_under_the_pointer(page):
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy_filters(cluster, 1)
