@@ -67,7 +67,7 @@ def test_commands_and_flags_exist(page):
 TYPED_BY = {
     "README.md": {"Two commands": "tests/run.py", "Five minutes by hand": "tests/process/docs_test.py"},
     "deploy/README.md": {"deploy: perun as a service": "tests/package/package_test.py"},
-    "deploy/k8s/README.md": dict.fromkeys(["With Helm", "With kustomize", "Use it", "Change it"], "tests/process/kubernetes_test.py"),
+    "deploy/k8s/README.md": dict.fromkeys(["With Helm", "With kustomize", "Workers without disks", "Use it", "Change it"], "tests/process/kubernetes_test.py"),
     "docker/README.md": {"A rule of your own in five minutes": "tests/e2e-compose/driver.py"},
     "docs/api.md": {"API and command line": "tests/process/docs_test.py"},
     "docs/guide.md": dict.fromkeys(["Try it without a broker", "Keep it right", "Put it to work"], "tests/process/cli_test.py"),
