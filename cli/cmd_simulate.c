@@ -298,7 +298,7 @@ static void advance_by_field(struct simulation *s, struct text json)
 /* ---- inputs ---- */
 static void count_unused(const struct simulation *s, struct unused *unused, const struct pipeline_result *result)
 {
-    if (unused->count++ > 0) return;
+    if (s->is_follower || unused->count++ > 0) return;
     unused->first = s->events;
     if (result->is_late) text_append_cstr(&unused->reason, "the clock was past the time that it names");
     else explanation_append_cause(result, &unused->reason);
