@@ -6,7 +6,7 @@
 #define SLOTS_MIN 8u
 #define NOT_QUEUED 0u
 #define TIMERS_OLD_MIN 64u               /* entries of cells that are gone, before they are cleared away */
-#define FETCHED_AHEAD 3u                 /* timers: memory answers in the time that so many take */
+#define FETCHED_AHEAD 6u                 /* timers: memory answers in the time that so many take */
 #define CELLS_KEPT 16384u                /* places for so many stay when there is no cell any more */
 
 /* ---- heaps: a binary one for each order ---------------------------------------------------------------------------------- */
@@ -385,8 +385,8 @@ int64_t store_due_ms(struct store *store)
     const struct store_entry *next = next_timer(store);
     return next == NULL ? STORE_NEVER : next->first;
 }
-/* Windows of all devices end together. So what comes behind the next one is fetched from memory meanwhile: first the cell, then the rows that go
- * and the last one, with the place of the next. */
+/* Windows of all devices end together. So what comes behind the next one is fetched from memory meanwhile: first the cell, then the ends of the row that
+ * goes, of the one behind it, and of the one that will come. No more: their beginnings were used a moment ago, and each line that is asked for takes time. */
 __attribute__((always_inline)) static inline void fetch_next(const struct store *store)
 {
     const struct store_timers *t = &store->timers;
@@ -394,8 +394,10 @@ __attribute__((always_inline)) static inline void fetch_next(const struct store 
     const struct cell *near = store->cells[t->row[t->first + FETCHED_AHEAD].at], *far = store->cells[t->row[t->first + 2 * FETCHED_AHEAD].at];
     if (far != NULL) store_fetch(far);
     if (near == NULL || near->rows_count == 0) return;
-    store_fetch(cell_row(store, near, 0));
-    store_fetch(cell_row(store, near, near->rows_count - 1));
+    uintptr_t first_end = (uintptr_t)cell_row(store, near, 0) + store->row_step - 1;
+    __builtin_prefetch((const void *)first_end);
+    __builtin_prefetch((const void *)(first_end + store->row_step));
+    __builtin_prefetch((const void *)(first_end + near->rows_count * store->row_step));
 }
 struct cell *store_take_due(struct store *store, int64_t now_ms)
 {
