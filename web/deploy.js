@@ -68,6 +68,7 @@ export function mount(root, [group = '', name = '']) {
         <textarea id="source" spellcheck="false" autocomplete="off" autocapitalize="off" aria-label="Program" aria-describedby="check"></textarea></div></section>
       <div class="steps" id="steps"></div></div>`);
   const source = $('#source'), value = id => $(id).value.trim(), path = () => `/pipeline-groups/${encodeURIComponent(value('#group'))}`;
+  const isHere = () => root.contains(source);              // answers may come when the screen was left
 
   // ---- what is seen ----
   const line = (text, i, d) => {
@@ -76,6 +77,7 @@ export function mount(root, [group = '', name = '']) {
     return html`<span class="ln ${d.severity}" data-n="${i + 1}">${colour(chars.slice(0, at).join(''))}<span class="at">${word}</span>${colour(chars.slice(end).join(''))}<span class="lens">${plain(d.message)}</span></span>`;
   };
   const paint = () => {
+    if (!isHere()) return;
     const marks = new Map();
     for (const d of checked?.diagnostics || []) if (!marks.has(d.line) || d.severity === 'error') marks.set(d.line, d);
     render($('#paint'), html`${source.value.split('\n').map((text, i) => line(text, i, marks.get(i + 1)))}`);
@@ -88,6 +90,7 @@ export function mount(root, [group = '', name = '']) {
     return spec ? '' : html`<span class="why">a new group</span>`;
   };
   const steps = () => {
+    if (!isHere()) return;
     const isNew = running === null, next = wanted(), mine = changes(spec, next).find(c => c.name === value('#name')), isSame = !mine, home = homes(value('#group'));
     const chosen = plan?.placements?.find(p => p.pipeline_name === value('#name')) || plan?.placements?.[0];
     const warnings = (plan?.diagnostics || []).filter(d => !checked.diagnostics.some(c => c.message === d.message));
@@ -111,7 +114,7 @@ export function mount(root, [group = '', name = '']) {
     steps();
   };
   const take = async () => {
-    const isHere = () => root.contains(source), first = state.pipelines.find(p => p.group === value('#group') && p.name.replace(/#\d+$/, '') === value('#name'));
+    const first = state.pipelines.find(p => p.group === value('#group') && p.name.replace(/#\d+$/, '') === value('#name'));
     trial.isTaking = true; steps();
     try {
       const lines = await live(first.path.split('/').map(encodeURIComponent).join('/'), isHere);
@@ -123,29 +126,31 @@ export function mount(root, [group = '', name = '']) {
     if (trial.problem) steps(); else tryOut();
   };
   const check = async () => {
+    if (!isHere()) return;
     const own = ++checks;
     try {
       const answer = await send('POST', '/validate', { source: source.value });
-      if (own !== checks) return;
+      if (own !== checks || !isHere()) return;
       checked = answer; plan = null;
       paint(); steps();
       if (!answer.valid) return;
       const where = await send('POST', '/explain', { name: value('#group'), pipelines: [mine()] });
-      if (own !== checks) return;
+      if (own !== checks || !isHere()) return;
       plan = where; steps(); tryOut();
     } catch (e) { result = { bad: true, text: e.message }; steps(); }
   };
   // The whole group is sent back, so nothing is deployed over a group that could not be read.
   const load = async () => {
+    if (!isHere()) return;
     const own = ++loads;
     spec = running = null; version = 0; unread = '';
     try {
       const { current } = await get(`${path()}/history`), stored = await get(`${path()}/history?version=${current}`);
-      if (own !== loads) return;
+      if (own !== loads || !isHere()) return;
       spec = stored.spec; version = current;
       running = spec.pipelines.find(p => p.name === value('#name'))?.source ?? null;
     } catch (e) {
-      if (own !== loads) return;
+      if (own !== loads || !isHere()) return;
       if (e.status !== 404) {
         unread = e.message;
         setTimeout(() => { if (own === loads) load(); }, RETRY_MS);

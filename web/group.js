@@ -62,7 +62,7 @@ export function mount(root, [group]) {
       problem = '';
     } catch (e) {
       problem = e.message;
-      if (e.status !== 404) again = setTimeout(load, RETRY_MS);
+      if (e.status !== 404 && !isLeft) again = setTimeout(load, RETRY_MS);
     }
     if (!isLeft) update();
   };

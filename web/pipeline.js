@@ -65,7 +65,7 @@ const program = (source, counts, problem) => html`<header><h2>Program</h2></head
 
 export function mount(root, [group, name]) {
   const path = `${group}/${name}`, shown = { base: name.replace(/#\d+$/, ''), version: 0, refused: '' };
-  let source = null, isGone = false, problem = '', again = 0;
+  let source = null, isGone = false, problem = '', again = 0, isLeft = false;
   const counts = { ended: new Map(), flowing: new Map() };
   render(root, html`<div id="head"></div><div class="two"><section class="panel" id="program"></section>
     <section class="panel" id="live"></section><section><h2>What happened to it</h2><ol class="brief" id="past"></ol></section></div>`);
@@ -79,6 +79,7 @@ export function mount(root, [group, name]) {
     return html`<li data-key="${story.key}"><time>${clock(story.at)}</time><span><b>${a}</b> ${b}</span></li>`;
   };
   const update = () => {
+    if (isLeft) return;                                    // an answer that came late
     const p = state.byId.get(path), mine = stories(state.events).filter(isMine).slice(0, 8);
     render($('#head'), !isGone && p ? head(p, shown)
       : html`<p class="crumb"><a href="#/pipelines">Pipelines</a></p><h1>${path}</h1><p class="empty">${problem || 'Looking for it …'}</p>`);
@@ -96,7 +97,7 @@ export function mount(root, [group, name]) {
     } catch (e) {
       isGone = e.status === 404;
       problem = e.message;
-      if (!isGone) again = setTimeout(load, RETRY_MS);
+      if (!isGone && !isLeft) again = setTimeout(load, RETRY_MS);
     }
     update();
   };
@@ -121,5 +122,5 @@ export function mount(root, [group, name]) {
   });
   load();
   const stop = watch(update);
-  return () => { stop(); untrace(); uncount(); clearTimeout(again); root.onchange = null; };
+  return () => { isLeft = true; stop(); untrace(); uncount(); clearTimeout(again); root.onchange = null; };
 }
