@@ -11,6 +11,7 @@
 #include "cli/missing_fields.h"
 #include "cli/program_file.h"
 #include "cli/progress.h"
+#include "cli/screen.h"
 #include "cli/simulate.h"
 #include "common/base/clock.h"
 #include "common/base/limits.h"
@@ -302,6 +303,7 @@ static void count_unused(const struct simulation *s, struct unused *unused, cons
     unused->first = s->events;
     if (result->is_late) text_append_cstr(&unused->reason, "the clock was past the time that it names");
     else explanation_append_cause(result, &unused->reason);
+    screen_make_harmless(&unused->reason);
 }
 
 static void finish_input(struct simulation *s, const struct pipeline_result *result)
@@ -322,6 +324,7 @@ static void finish_input(struct simulation *s, const struct pipeline_result *res
         OWNED(text_builder) line = { 0 };
         explanation_append_line(&s->explanation, result, &line);
         explanation_clear(&s->explanation);
+        screen_make_harmless(&line);
         fprintf(stderr, "event %" PRIu64 ": %s\n", s->events, text_builder_cstr(&line));
     }
     pipeline_batch_end(s->file.pipeline);

@@ -120,7 +120,7 @@ static void print_lines(struct trace *trace, bool is_last)
     bool must_wait = false;
     for (size_t i = 0; i < trace->pipelines_count && !client_is_json_output(trace->client); i++) {
         struct traced *traced = &trace->pipelines[i];
-        if (traced->worker == NULL || traced->is_introduced) continue;
+        if (traced->worker == NULL || traced->is_introduced || trace->exit_code != EXIT_DONE) continue;
         if (is_last || clock_monotonic_ms() > traced->began_ms + MEASURE_MS + 2 * LOOK_MS) introduce(traced);
         else must_wait = true;
     }
@@ -286,7 +286,7 @@ static void fail(struct traced *traced, unsigned status)
     if (json_parse(&answer.json, text_builder_view(&traced->received), &why) != 0) answer.json = NULL;
     if (status == 200) fputs("perun trace: this coordinator is of an earlier version; use the perun of that version, or another --server\n", stderr);
     else client_print_error(trace->client, &answer, NULL);
-    if (status == 503) fputs("perun trace: each pipeline takes a stream: name one of them\n", stderr);
+    if (status == 503 && trace->pipelines_count > 1) fputs("perun trace: each pipeline takes a stream: name one of them\n", stderr);
     json_free(answer.json);
     trace->exit_code = EXIT_FAILED;
     trace->is_over = true;

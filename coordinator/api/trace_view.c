@@ -45,11 +45,20 @@ static void put_fate(struct json_writer *w, enum fate fate, uint64_t line)
 }
 
 /* ---- one input ---- */
+/* What is said of an input that has no reasons. The name of its type is a value of its payload. */
+static const char *cause_of(const struct trace_view *view, const struct json *input)
+{
+    const char *text = json_text_or(input, "text", json_text_or(input, "why", NULL));
+    bool names_type = text != NULL && fate_of(input, "") == FATE_SKIP && text_starts_with(text_of(text), "its type is ");
+    return names_type && !view->filter.has_payloads ? "no stream names its type" : text;
+}
+
 /* Workers of earlier versions have no `text`, but what it is made of. Without payloads it has no values. */
 static void append_text(const struct trace_view *view, const struct json *input, struct text_builder *out)
 {
-    const char *text = json_text_or(input, "text", json_text_or(input, "why", NULL));
+    const char *text = cause_of(view, input);
     bool is_out = fate_of(input, "") == FATE_OUT;
+    if (is_out && !view->filter.has_payloads) return;       /* topics of outputs may be made of values */
     const struct json *parts = json_get(input, is_out ? "outputs" : "reasons");
     if (text != NULL && (view->filter.has_payloads || json_count(parts) == 0)) {
         text_append_cstr(out, text);
@@ -76,9 +85,13 @@ static void put_input(struct trace_view *view, const struct json *input)
     json_field_bool(&w, "truncated", view->filter.has_payloads && json_bool_or(input, "truncated", false));
     put_fate(&w, fate, fate == FATE_OUT ? 0 : json_u64_or(input, "operator", json_u64_or(json_first(reasons), "line", 0)));
     json_field_text(&w, "text", text_builder_view(&text));
-    json_field_value(&w, "outputs", json_get(input, "outputs"));
-    if (view->filter.has_payloads) json_field_value(&w, "reasons", reasons);
-    else json_field_raw(&w, "reasons", TEXT("[]"));
+    if (view->filter.has_payloads) {
+        json_field_value(&w, "outputs", json_get(input, "outputs"));
+        json_field_value(&w, "reasons", reasons);
+    } else {
+        json_field_raw(&w, "outputs", TEXT("[]"));
+        json_field_raw(&w, "reasons", TEXT("[]"));
+    }
     trace_view_end(&w);
 }
 
@@ -117,7 +130,8 @@ static void count_reasons(struct trace_view *view, const struct json *input)
 {
     const struct json *reasons = json_get(input, "reasons");
     enum fate fate = fate_of(input, "");
-    if (json_count(reasons) == 0 && fate != FATE_OUT) count_rule(view, fate, json_text_or(input, "text", json_text_or(input, "why", "")), NULL);
+    const char *cause = cause_of(view, input);
+    if (json_count(reasons) == 0 && fate != FATE_OUT) count_rule(view, fate, cause == NULL ? "" : cause, NULL);
     for (const struct json *reason = json_first(reasons); reason != NULL; reason = json_next(reason))
         count_rule(view, fate_of(reason, fate == FATE_HELD ? "held" : "no"), json_text_or(reason, "rule", ""), reason);
 }

@@ -462,6 +462,14 @@ def test_there_is_no_bar_without_a_terminal_nor_between_outputs_on_one(tmp_path)
     assert b"\x1b" not in terminal.close()
 
 
+def test_a_reason_does_not_write_to_the_terminal_what_an_event_says(tmp_path):
+    (tmp_path / "p.vpl").write_text("stream S = E.where(c > 80)\n")
+    events = '{"event_type":"E","c":"\u009b2J"}\n{"event_type":"\u009b2J"}\n'
+    for flags, count in (["--why"], 2), ([], 1):
+        said = subprocess.run([binary(), "simulate", *flags, "-p", tmp_path / "p.vpl", "-e", "-"], input=events.encode(), capture_output=True, check=True).stderr
+        assert said.count(b"??2J") == count and b"\xc2\x9b" not in said, said
+
+
 # ---- run -------------------------------------------------------------------------------------------------------------------------------
 class Listener:
     """A client of the broker that keeps what comes on some topics."""

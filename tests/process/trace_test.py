@@ -177,6 +177,19 @@ def test_without_payloads_no_value_is_shown(single):
     source.close()
 
 
+def test_without_payloads_neither_a_type_nor_the_topic_of_an_output_is_shown(single):
+    deploy(single, FILTER)
+    source = Source(single.broker.port, [])
+    with urllib.request.urlopen(f"{single.peer_urls[0]}/api/v1/cluster/pipelines/g/p/trace?payload=0", timeout=60) as stream:
+        next(line for line in stream if line == b"event: running\n")
+        publish(source, ['{"celsius":99,"ok":true}', '{"event_type":"Secret"}'])
+        said = b""
+        while said.count(b"no stream names") < 2:           # of the input, and in the sum
+            said += next(stream)
+    assert b'"fate":"out"' in said and b"out/hot" not in said and b"Secret" not in said, said
+    source.close()
+
+
 def test_a_window_says_until_when_it_holds(tmp_path):
     program = 'stream W = Reading.from(mq, topic: "in/+").window(1m).aggregate(n: count()).to(mq, topic: "out")\n'
     assert simulated(tmp_path, program, ["{}"]) == ["held: window until 00:01:00"]
