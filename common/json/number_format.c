@@ -36,16 +36,20 @@ static inline size_t write_first_digits(char *out, uint64_t digits, unsigned kep
     return sizeof digits - zeros;
 }
 
+#define EIGHT_DIGITS UINT64_C(100000000)
+
+__attribute__((noinline)) static size_t write_many_digits(char *out, uint64_t value)
+{
+    uint64_t upper = value / EIGHT_DIGITS, top = upper / EIGHT_DIGITS;
+    size_t count = top == 0 ? 0 : write_first_digits(out, split_digits((uint32_t)top), 1);
+    count += write_first_digits(out + count, split_digits((uint32_t)(upper - top * EIGHT_DIGITS)), 1 + 7 * (top > 0));
+    return count + write_first_digits(out + count, split_digits((uint32_t)(value - upper * EIGHT_DIGITS)), 8);
+}
+
 /* Returns how many digits; up to seven bytes behind them are written, too. */
 static inline size_t write_digits(char *out, uint64_t value)
 {
-    const uint64_t eight = 100000000;
-    if (value < eight) return write_first_digits(out, split_digits((uint32_t)value), 1);
-    uint64_t upper = value / eight, top = upper / eight;
-    size_t count = top < 10 ? top > 0 : write_first_digits(out, split_digits((uint32_t)top), 1);
-    if (top < 10) out[0] = (char)('0' + top);               /* the digits of a double are 16 or 17, by chance: so without a branch */
-    count += write_first_digits(out + count, split_digits((uint32_t)(upper - top * eight)), 1 + 7 * (top > 0));
-    return count + write_first_digits(out + count, split_digits((uint32_t)(value - upper * eight)), 8);
+    return value < EIGHT_DIGITS ? write_first_digits(out, split_digits((uint32_t)value), 1) : write_many_digits(out, value);
 }
 
 size_t number_format_i64(int64_t value, char out[NUMBER_TEXT_BYTES])
@@ -159,13 +163,31 @@ __attribute__((noinline)) static size_t insert_exponent(char *out, size_t count,
     return count + 1 + number_format_i64(exponent, out + count + 1);
 }
 
-static size_t write_decimal(char *out, struct decimal d, bool is_plain)
+__attribute__((noinline)) static size_t write_decimal(char *out, struct decimal d, bool is_plain)
 {
     size_t count = write_digits(out, d.digits);
     int point = (int)count + d.exponent;
-    count -= (count > 1) & (out[count - 1] == '0');         /* one zero is frequent, more are not */
     while (count > 1 && out[count - 1] == '0') count--;
     return is_plain ? insert_point(out, count, point) : insert_exponent(out, count, point - 1);
+}
+
+/* What computing mostly gives: from 1 to below 10^8, with more than nine digits. They are 16 or 17 by chance, so nothing branches on that, and
+ * nothing that was written is read again. 0: it is another number. */
+static inline size_t write_long(char *out, struct decimal d)
+{
+    bool has_16 = d.digits < EIGHT_DIGITS * EIGHT_DIGITS;
+    uint64_t digits = d.digits + 9 * (d.digits & (0 - (uint64_t)has_16)), upper = digits / EIGHT_DIGITS;
+    uint32_t top = (uint32_t)(upper / EIGHT_DIGITS), lower = (uint32_t)(digits - upper * EIGHT_DIGITS);
+    unsigned point = (unsigned)(17 - has_16 + d.exponent);
+    if (point - 1 >= 8 || lower == 0) return 0;
+    uint64_t last = split_digits(lower), middle = split_digits((uint32_t)(upper - top * EIGHT_DIGITS)) | NUMBER_EVERY_BYTE * '0';
+    uint64_t fraction = middle >> 8 * (point - 1), end = last | NUMBER_EVERY_BYTE * '0';
+    out[0] = (char)('0' + top);
+    memcpy(out + 1, &middle, sizeof middle);
+    out[point] = '.';
+    memcpy(out + point + 1, &fraction, sizeof fraction);
+    memcpy(out + 10, &end, sizeof end);
+    return 18 - (size_t)__builtin_clzll(last) / 8;
 }
 
 /* At most three decimals, as most devices send. A decimal of at most 15 digits survives the way to double and back, so two of them never mean the
@@ -175,12 +197,21 @@ static size_t write_short(char *out, double value)
     if (!(value >= 0.001 && value < 1e12)) return 0;
     int64_t thousandths = (int64_t)(value * 1000 + 0.5), upper = thousandths / 100000000;
     if ((double)thousandths / 1000 != value) return 0;
-    size_t before = upper == 0 ? 0 : write_digits(out, (uint64_t)upper);
+    size_t before = upper == 0 ? 0 : write_first_digits(out, split_digits((uint32_t)upper), 1);
     uint64_t digits = split_digits((uint32_t)(thousandths - upper * 100000000));
     size_t point = before + write_first_digits(out + before, digits, upper == 0 ? 4 : 8) - 3;
     uint32_t fraction = (uint32_t)((digits | NUMBER_EVERY_BYTE * '0') >> 40 << 8) | '.';
     memcpy(out + point, &fraction, sizeof fraction);
     return point + 4 - (size_t)__builtin_clzll(digits | UINT64_C(1) << 40) / 8;           /* of the zeros at its end one may stay */
+}
+
+__attribute__((noinline)) static size_t write_any(char *out, double magnitude)
+{
+    struct decimal d = { 0 };
+    bool is_found = find_exactly(&d, magnitude);
+    size_t length = is_found ? write_long(out, d) : 0;
+    if (length > 0) return length;
+    return write_decimal(out, is_found || magnitude == 0 ? d : search(magnitude), magnitude == 0 || (magnitude >= 1e-5 && magnitude < 1e16));
 }
 
 size_t number_format_f64(double value, char out[NUMBER_TEXT_BYTES])
@@ -189,11 +220,7 @@ size_t number_format_f64(double value, char out[NUMBER_TEXT_BYTES])
     size_t sign = signbit(value) != 0;
     out[0] = '-';
     size_t length = write_short(out + sign, magnitude);
-    if (length == 0) {
-        struct decimal d = { 0 };
-        if (magnitude != 0 && !find_exactly(&d, magnitude)) d = search(magnitude);
-        length = write_decimal(out + sign, d, magnitude == 0 || (magnitude >= 1e-5 && magnitude < 1e16));
-    }
+    if (length == 0) length = write_any(out + sign, magnitude);
     out[sign + length] = '\0';
     return sign + length;
 }

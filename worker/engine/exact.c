@@ -156,33 +156,47 @@ static bool magnitude_of(enum exact_form form, const uint64_t *limbs, struct nat
     return is_negative;
 }
 
-/* The frequent case: both begin at the top, the sum one bit below it, so the quotient has 63 or 64 bits. Its last one says whether there is a rest. */
-static double mean_of_short(const uint64_t *limbs, uint64_t count)
+static double power_of_two(int exponent)                    /* far from the ends of doubles */
+{
+    uint64_t bits = (uint64_t)(1023 + exponent) << 52;
+    double power;
+    memcpy(&power, &bits, sizeof power);
+    return power;
+}
+
+/* The frequent case, without a division of integers, which takes older processors a hundred cycles. A quotient of 56 or 57 bits is estimated in
+ * doubles; it is wrong by less than ESTIMATE_ERROR_MAX, so its remainder is small and corrects it exactly. Its last bit says whether there is a rest. */
+#define SHORT_COUNT_END (UINT64_C(1) << 40)
+#define ESTIMATE_ERROR_MAX 128
+static double mean_of_short(const uint64_t *limbs, int64_t count)
 {
     bool is_negative = is_below_zero(EXACT_SUM, limbs);
     uint128 sum = (uint128)limbs[1] << 64 | limbs[0], magnitude = is_negative ? 0 - sum : sum;
     if (magnitude == 0) return 0;
     uint64_t high = (uint64_t)(magnitude >> 64);
-    int shift = high != 0 ? __builtin_clzll(high) : 64 + __builtin_clzll((uint64_t)magnitude);
-    int count_shift = __builtin_clzll(count);
-    magnitude = magnitude << shift >> 1;
-    count <<= count_shift;
-    uint64_t quotient = (uint64_t)(magnitude / count);
-    uint64_t scale_bits = (uint64_t)(1023 + EXACT_SUM_LOWEST - shift + 2 + count_shift) << 52;
-    double scale;                                           /* a power of two, far from the ends of doubles */
-    memcpy(&scale, &scale_bits, sizeof scale);
-    quotient |= (uint128)quotient * count != magnitude;
-    double mean = (double)(int64_t)(quotient >> 1 | (quotient & 1)) * scale;              /* a signed number is converted without a branch */
+    int up = high != 0 ? __builtin_clzll(high) : 64 + __builtin_clzll((uint64_t)magnitude);
+    int count_bits = 64 - __builtin_clzll((uint64_t)count), down = 71 - count_bits;
+    magnitude = magnitude << up >> 1;                       /* 127 bits */
+    double inverse = 1 / (double)count;
+    int64_t quotient = (int64_t)((double)(int64_t)(magnitude >> 64) * (inverse * power_of_two(64 - down))) - ESTIMATE_ERROR_MAX;
+    int64_t rest = (int64_t)((uint64_t)(magnitude >> down) - (uint64_t)quotient * (uint64_t)count);
+    int64_t more = (int64_t)(((double)rest + 0.5) * inverse);                             /* far from a whole number, beside what rounding does */
+    bool has_rest = (rest != more * count) | (magnitude << (128 - down) != 0);
+    double mean = (double)((quotient + more) | has_rest) * power_of_two(EXACT_SUM_LOWEST + down + 1 - up);
+    return is_negative ? -mean : mean;
+}
+
+__attribute__((noinline)) static double mean_of_any(enum exact_form form, const uint64_t *limbs, uint64_t count)
+{
+    struct natural magnitude;
+    bool is_negative = magnitude_of(form, limbs, &magnitude);
+    double mean = natural_divide(&magnitude, count, 1);
     return is_negative ? -mean : mean;
 }
 
 double exact_mean(enum exact_form form, const uint64_t *limbs, uint64_t count)
 {
-    if (form == EXACT_SUM) return mean_of_short(limbs, count);
-    struct natural magnitude;
-    bool is_negative = magnitude_of(form, limbs, &magnitude);
-    double mean = natural_divide(&magnitude, count, 1);
-    return is_negative ? -mean : mean;
+    return form == EXACT_SUM && count < SHORT_COUNT_END ? mean_of_short(limbs, (int64_t)count) : mean_of_any(form, limbs, count);
 }
 
 double exact_round(enum exact_form form, const uint64_t *limbs)

@@ -190,6 +190,23 @@ TEST(the_least_remainder_of_a_division_decides_a_tie)
     CHECK_DOUBLE(natural_divide(&n, 1, 3), 0x1p53 + 2);
 }
 
+/* Sums of any length, half of them at a tie or next to one, where an estimate decides nothing. */
+TEST(the_mean_of_a_short_sum_is_that_of_the_same_sum_in_the_wide_form)
+{
+    struct rng rng;
+    rng_init(&rng, 74);
+    for (int round = 0; round < 200000; round++) {
+        uint64_t count = (rng_next(&rng) >> (20 + rng_below(&rng, 44))) + 1, wide[EXACT_WIDE_LIMBS];
+        uint128 sum = ((uint128)rng_next(&rng) << 64 | rng_next(&rng)) >> (1 + rng_below(&rng, 127));
+        uint64_t tie = round % 8 == 0 ? (UINT64_C(1) << 54) - 1 : rng_next(&rng) >> 10 | UINT64_C(1) << 53 | 1;
+        if (round % 2 == 0) sum = ((uint128)tie * count << rng_below(&rng, 28)) + rng_below(&rng, 3) - 1;
+        if (round % 3 == 0) sum = 0 - sum;
+        const uint64_t limbs[] = { (uint64_t)sum, (uint64_t)(sum >> 64) };
+        exact_widen(EXACT_SUM, limbs, wide);
+        CHECK_DOUBLE(exact_mean(EXACT_SUM, limbs, count), exact_mean(EXACT_WIDE, wide, count));
+    }
+}
+
 /* ---- against the plain reference ---- */
 #define NUMBERS_MAX 12u
 
