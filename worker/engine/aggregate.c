@@ -15,7 +15,7 @@ struct part {
     uint32_t shown;           /* top: another argument, or PROGRAM_NONE */
     double number;            /* n of ema and top */
     uint32_t value;           /* first of its values in the record; of a sum: the limbs of its wide form, once it needs that; of top: a struct top */
-    uint32_t bytes;           /* where its bytes begin */
+    uint32_t bytes;           /* where its bytes begin, from the beginning of the record */
 };
 struct aggregates {
     const struct program_window *window;
@@ -25,6 +25,8 @@ struct aggregates {
     uint32_t *kept;           /* arguments whose values are kept */
     uint32_t kept_count;
     struct store_record record;
+    uint32_t count_at;        /* behind the values */
+    struct held *merged;      /* a record for aggregates_merged */
 };
 #define COUNT_BYTES 8u        /* a record begins with the number of its events */
 /* Beside the count of what a sum adds up: */
@@ -118,6 +120,9 @@ struct aggregates *aggregates_create(const struct program_window *window)
         a->part_of[i] = parts_of(a, aggregate);
         if (needs_values(window, aggregate)) keep(a, aggregate->argument), keep(a, aggregate->shown);
     }
+    a->count_at = a->record.values * sizeof(struct held);
+    for (uint32_t i = 0; i < a->parts_count; i++) a->parts[i].bytes += a->count_at;
+    a->merged = mem_zalloc(a->count_at + a->record.bytes);
     return a;
 }
 void aggregates_free(struct aggregates *a)
@@ -126,17 +131,15 @@ void aggregates_free(struct aggregates *a)
     free(a->parts);
     free(a->part_of);
     free(a->kept);
+    free(a->merged);
     free(a);
 }
 struct store_record aggregates_record(const struct aggregates *a) { return a->record; }
 uint32_t aggregates_kept_count(const struct aggregates *a) { return a->kept_count; }
 uint32_t aggregates_kept(const struct aggregates *a, uint32_t i) { return a->kept[i]; }
 
-static uint64_t *numbers_of(const struct aggregates *a, const struct held *record, uint32_t at)       /* a record is ours to change */
-{
-    return (uint64_t *)(uintptr_t)((const char *)(record + a->record.values) + at);
-}
-uint64_t aggregates_count(const struct aggregates *a, const struct held *record) { return *numbers_of(a, record, 0); }
+static uint64_t *numbers_at(const struct held *record, uint32_t at) { return (uint64_t *)((uintptr_t)record + at); }    /* a record is ours to change */
+uint64_t aggregates_count(const struct aggregates *a, const struct held *record) { return *numbers_at(record, a->count_at); }
 
 /* ---- sums: short until a number does not fit ---- */
 #define WIDE_BYTES (EXACT_WIDE_LIMBS * sizeof(uint64_t))
@@ -146,17 +149,17 @@ struct sum {
     uint64_t limbs[EXACT_WIDE_LIMBS];
 };
 static enum exact_form short_form(const struct part *part) { return part->kind == PART_SUM ? EXACT_SUM : EXACT_SQUARES; }
-static uint64_t *short_limbs(const struct aggregates *a, const struct part *part, const struct held *record)
+static uint64_t *short_limbs(const struct part *part, const struct held *record)
 {
-    return numbers_of(a, record, part->bytes) + (part->kind == PART_SUM);
+    return numbers_at(record, part->bytes) + (part->kind == PART_SUM);
 }
-static inline void sum_load(const struct aggregates *a, const struct part *part, const struct held *record, struct work *work, struct sum *sum)
+static inline void sum_load(const struct part *part, const struct held *record, struct work *work, struct sum *sum)
 {
     const struct held *wide = &record[part->value];
     sum->form = wide->kind == VALUE_NULL ? short_form(part) : EXACT_WIDE;
     if (sum->form == EXACT_WIDE) memcpy(sum->limbs, held_get(wide, work).string, WIDE_BYTES);
-    else if (sum->form == EXACT_SUM) memcpy(sum->limbs, short_limbs(a, part, record), EXACT_SUM_LIMBS * sizeof(uint64_t));
-    else memcpy(sum->limbs, short_limbs(a, part, record), EXACT_SQUARES_LIMBS * sizeof(uint64_t));
+    else if (sum->form == EXACT_SUM) memcpy(sum->limbs, short_limbs(part, record), EXACT_SUM_LIMBS * sizeof(uint64_t));
+    else memcpy(sum->limbs, short_limbs(part, record), EXACT_SQUARES_LIMBS * sizeof(uint64_t));
 }
 static void sum_store_wide(const struct part *part, struct pool *pool, struct held *record, struct work *work, const struct sum *sum)
 {
@@ -167,22 +170,20 @@ static inline bool add_number(const struct part *part, enum exact_form form, uin
     if (part->kind == PART_SUM) return v.kind == VALUE_INT ? exact_add_int(form, limbs, v.integer) : exact_add(form, limbs, v.number);
     return v.kind == VALUE_INT ? exact_add_square_int(form, limbs, v.integer) : exact_add_square(form, limbs, v.number);
 }
-__attribute__((noinline)) static void add_wide(const struct aggregates *a, const struct part *part, struct pool *pool, struct held *record, struct work *work,
-                                               struct value v)
+__attribute__((noinline)) static void add_wide(const struct part *part, struct pool *pool, struct held *record, struct work *work, struct value v)
 {
     struct sum sum;
-    sum_load(a, part, record, work, &sum);
+    sum_load(part, record, work, &sum);
     if (sum.form != EXACT_WIDE) exact_widen(sum.form, sum.limbs, sum.limbs);
     bool is_added = add_number(part, EXACT_WIDE, sum.limbs, v);
     INVARIANT(is_added);
     sum_store_wide(part, pool, record, work, &sum);
 }
-__attribute__((noinline)) static void merge_wide(const struct aggregates *a, const struct part *part, struct pool *pool, struct held *record, struct work *work,
-                                                 const struct held *later)
+__attribute__((noinline)) static void merge_wide(const struct part *part, struct pool *pool, struct held *record, struct work *work, const struct held *later)
 {
     struct sum sum, more;
-    sum_load(a, part, record, work, &sum);
-    sum_load(a, part, later, work, &more);
+    sum_load(part, record, work, &sum);
+    sum_load(part, later, work, &more);
     if (sum.form != EXACT_WIDE) exact_widen(sum.form, sum.limbs, sum.limbs);
     if (more.form != EXACT_WIDE) exact_widen(more.form, more.limbs, more.limbs);
     bool is_merged = exact_merge(EXACT_WIDE, sum.limbs, more.limbs);
@@ -190,12 +191,18 @@ __attribute__((noinline)) static void merge_wide(const struct aggregates *a, con
     sum_store_wide(part, pool, record, work, &sum);
 }
 
+static inline bool is_plain_sum(const struct part *part, const struct held *record)      /* short, and not of durations */
+{
+    return record[part->value].kind == VALUE_NULL && (*numbers_at(record, part->bytes) & IS_OF_DURATIONS) == 0;
+}
+static inline uint64_t merged_counts(uint64_t a, uint64_t b) { return ((a & SUM_COUNT) + (b & SUM_COUNT)) | ((a | b) & ~SUM_COUNT); }
+
 /* Numbers displace durations: those are added up only where there is no number. */
 static bool is_displaced(uint64_t sum, uint64_t by) { return (sum & IS_OF_DURATIONS) != 0 && (by & SUM_COUNT) > 0 && (by & IS_OF_DURATIONS) == 0; }
-static void sum_clear(const struct aggregates *a, const struct part *part, struct pool *pool, struct held *record)
+static void sum_clear(const struct part *part, struct pool *pool, struct held *record)
 {
     held_clear(pool, &record[part->value]);
-    memset(numbers_of(a, record, part->bytes), 0, part_bytes(PART_SUM));
+    memset(numbers_at(record, part->bytes), 0, part_bytes(PART_SUM));
 }
 
 /* ---- one more event ---- */
@@ -206,12 +213,18 @@ static inline bool is_better(const struct part *part, const struct held *best, s
     if (rank != best_rank || rank == 0) return rank > best_rank;
     return value_compare(v, held_get(best, work)) == (part->kind == PART_MIN ? VALUE_BELOW : VALUE_ABOVE);
 }
-/* The same of two floats, without a branch that the processor cannot guess. */
-static inline void keep_better(const struct part *part, struct held *best, double x)
+/* The same of a float and a float or nothing, without a branch that the processor cannot guess. False: the best is something else. */
+static inline bool keep_better(const struct part *part, struct held *best, double x)
 {
-    if (part->kind == PART_MIN) best->number = x < best->number ? x : best->number;
-    else best->number = x > best->number ? x : best->number;
+    static const double none[] = { [VALUE_NULL] = INFINITY, [VALUE_FLOAT] = 0 };
+    if ((1u << best->kind & (1u << VALUE_NULL | 1u << VALUE_FLOAT)) == 0) return false;
+    double so_far = best->number - (part->kind == PART_MIN ? 0 - none[best->kind] : none[best->kind]);        /* of null it is 0 */
+    if (part->kind == PART_MIN) best->number = x < so_far ? x : so_far;
+    else best->number = x > so_far ? x : so_far;
+    best->kind = VALUE_FLOAT;
+    return true;
 }
+static inline bool is_extreme(const struct part *part) { return part->kind == PART_MIN || part->kind == PART_MAX; }
 static void add_ema(double *ema, double n, struct value v) /* { is there one, y } */
 {
     if (!value_is_number(v)) return;
@@ -220,32 +233,31 @@ static void add_ema(double *ema, double n, struct value v) /* { is there one, y 
     ema[0] = 1;
 }
 static struct value ema_result(const double *ema) { return ema[0] > 0 ? value_float(ema[1]) : value_null(); }
-static void add_to_sum(const struct aggregates *a, const struct part *part, struct pool *pool, struct held *record, struct work *work, struct value v)
+static void add_to_sum(const struct part *part, struct pool *pool, struct held *record, struct work *work, struct value v)
 {
-    uint64_t *numbers = numbers_of(a, record, part->bytes), kind = v.kind == VALUE_FLOAT ? HAS_FLOATS : v.kind == VALUE_DURATION ? IS_OF_DURATIONS : 0;
+    uint64_t *numbers = numbers_at(record, part->bytes), kind = v.kind == VALUE_FLOAT ? HAS_FLOATS : v.kind == VALUE_DURATION ? IS_OF_DURATIONS : 0;
     if (v.kind == VALUE_TIMESTAMP) *numbers |= HAS_SEEN_TIMES;
     if (!value_is_number(v) && v.kind != VALUE_DURATION) return;
     if (is_displaced(1 | kind, *numbers)) return;
-    if (is_displaced(*numbers, 1 | kind)) sum_clear(a, part, pool, record);
+    if (is_displaced(*numbers, 1 | kind)) sum_clear(part, pool, record);
     *numbers = (*numbers + 1) | kind;
     if (v.kind == VALUE_DURATION) v = value_int(v.integer);
-    if (record[part->value].kind != VALUE_NULL || !add_number(part, EXACT_SUM, numbers + 1, v)) add_wide(a, part, pool, record, work, v);
+    if (record[part->value].kind != VALUE_NULL || !add_number(part, EXACT_SUM, numbers + 1, v)) add_wide(part, pool, record, work, v);
 }
-static void add_to_part(const struct aggregates *a, const struct part *part, struct pool *pool, struct held *record, struct work *work,
-                        const struct value *values, bool is_first)
+__attribute__((noinline)) static void add_to_part(const struct part *part, struct pool *pool, struct held *record, struct work *work,
+                                                  const struct value *values, bool is_first)
 {
-    uint64_t *numbers = numbers_of(a, record, part->bytes);
+    uint64_t *numbers = numbers_at(record, part->bytes);
     struct value v = values[part->argument];
     switch (part->kind) {
     case PART_COUNT: *numbers += v.kind != VALUE_NULL; return;
-    case PART_SUM: add_to_sum(a, part, pool, record, work, v); return;
+    case PART_SUM: add_to_sum(part, pool, record, work, v); return;
     case PART_SQUARES:
         if (!value_is_number(v)) return;
-        if (record[part->value].kind != VALUE_NULL || !add_number(part, EXACT_SQUARES, numbers, v)) add_wide(a, part, pool, record, work, v);
+        if (record[part->value].kind != VALUE_NULL || !add_number(part, EXACT_SQUARES, numbers, v)) add_wide(part, pool, record, work, v);
         return;
     case PART_MIN: case PART_MAX:
-        if (v.kind == VALUE_FLOAT && record[part->value].kind == VALUE_FLOAT) keep_better(part, &record[part->value], v.number);
-        else if (is_better(part, &record[part->value], work, v)) held_set(pool, &record[part->value], work, v);
+        if (is_better(part, &record[part->value], work, v)) held_set(pool, &record[part->value], work, v);
         return;
     case PART_FIRST:
         if (is_first) held_set(pool, &record[part->value], work, v);
@@ -257,31 +269,41 @@ static void add_to_part(const struct aggregates *a, const struct part *part, str
         return;
     }
 }
+/* Most values are floats, and most sums short ones of numbers. False: add_to_part has to do it. */
+static inline bool add_float(const struct part *part, struct held *record, double x)
+{
+    if (is_extreme(part)) return keep_better(part, &record[part->value], x);
+    uint64_t *numbers = numbers_at(record, part->bytes);
+    if (part->kind != PART_SUM || !is_plain_sum(part, record) || !exact_add(EXACT_SUM, numbers + 1, x)) return false;
+    *numbers = (*numbers + 1) | HAS_FLOATS;
+    return true;
+}
 void aggregates_add(const struct aggregates *a, struct pool *pool, struct held *record, struct work *work, const struct value *values)
 {
-    bool is_first = (*numbers_of(a, record, 0))++ == 0;
-    for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++)
-        add_to_part(a, part, pool, record, work, values, is_first);
+    bool is_first = (*numbers_at(record, a->count_at))++ == 0;
+    for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++) {
+        const struct value *v = &values[part->argument];
+        if (v->kind != VALUE_FLOAT || !add_float(part, record, v->number)) add_to_part(part, pool, record, work, values, is_first);
+    }
 }
 
 /* ---- records ---- */
-static void merge_part(const struct aggregates *a, const struct part *part, struct pool *pool, struct held *record, struct work *work,
-                       const struct held *later, bool is_first)
+__attribute__((noinline)) static void merge_part(const struct part *part, struct pool *pool, struct held *record, struct work *work,
+                                                 const struct held *later, bool is_first)
 {
-    uint64_t *numbers = numbers_of(a, record, part->bytes), more = part->kind == PART_SUM || part->kind == PART_COUNT ? *numbers_of(a, later, part->bytes) : 0;
+    uint64_t *numbers = numbers_at(record, part->bytes), more = part->kind == PART_SUM || part->kind == PART_COUNT ? *numbers_at(later, part->bytes) : 0;
     struct held *own = &record[part->value];
     const struct held *other = &later[part->value];
     switch (part->kind) {
     case PART_COUNT: *numbers += more; return;
     case PART_SUM:
         if (is_displaced(more, *numbers)) return;
-        if (is_displaced(*numbers, more)) sum_clear(a, part, pool, record);
-        *numbers = ((*numbers & SUM_COUNT) + (more & SUM_COUNT)) | ((*numbers | more) & ~SUM_COUNT);
+        if (is_displaced(*numbers, more)) sum_clear(part, pool, record);
+        *numbers = merged_counts(*numbers, more);
         break;
     case PART_SQUARES: break;
     case PART_MIN: case PART_MAX:
-        if (other->kind == VALUE_FLOAT && own->kind == VALUE_FLOAT) keep_better(part, own, other->number);
-        else if (is_better(part, own, work, held_get(other, work))) held_copy(pool, own, other);
+        if (is_better(part, own, work, held_get(other, work))) held_copy(pool, own, other);
         return;
     case PART_FIRST:
         if (is_first) held_copy(pool, own, other);
@@ -293,30 +315,39 @@ static void merge_part(const struct aggregates *a, const struct part *part, stru
     case PART_EMA: UNREACHABLE();                           /* see needs_values */
     }
     bool are_short = own->kind == VALUE_NULL && other->kind == VALUE_NULL;
-    if (!are_short || !exact_merge(short_form(part), short_limbs(a, part, record), short_limbs(a, part, later))) merge_wide(a, part, pool, record, work, later);
+    if (!are_short || !exact_merge(short_form(part), short_limbs(part, record), short_limbs(part, later))) merge_wide(part, pool, record, work, later);
+}
+/* As add_float. */
+static inline bool merge_plain(const struct part *part, struct held *record, const struct held *later)
+{
+    if (is_extreme(part)) return later[part->value].kind == VALUE_FLOAT && keep_better(part, &record[part->value], later[part->value].number);
+    uint64_t *numbers = numbers_at(record, part->bytes), *more = numbers_at(later, part->bytes);
+    if (part->kind != PART_SUM || !is_plain_sum(part, record) || !is_plain_sum(part, later) || !exact_merge(EXACT_SUM, numbers + 1, more + 1)) return false;
+    *numbers = merged_counts(*numbers, *more);
+    return true;
 }
 void aggregates_merge(const struct aggregates *a, struct pool *pool, struct held *record, struct work *work, const struct held *later)
 {
-    uint64_t *count = numbers_of(a, record, 0), more = aggregates_count(a, later);
+    uint64_t *count = numbers_at(record, a->count_at), more = aggregates_count(a, later);
     if (more == 0) return;
-    for (uint32_t i = 0; i < a->parts_count; i++) merge_part(a, &a->parts[i], pool, record, work, later, *count == 0);
+    for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++)
+        if (!merge_plain(part, record, later)) merge_part(part, pool, record, work, later, *count == 0);
     *count += more;
 }
-struct held *aggregates_merged(const struct aggregates *a, struct pool *pool, const struct held *first, struct work *work, const struct held *later)
+const struct held *aggregates_merged(const struct aggregates *a, struct pool *pool, const struct held *first, struct work *work, const struct held *later)
 {
-    size_t bytes = a->record.values * sizeof(struct held) + a->record.bytes;
-    struct held *record = work_alloc_structure(work, bytes);
-    if (record == NULL) return NULL;
-    memcpy(record, first, bytes);
-    for (uint32_t i = 0; i < a->record.values; i++)
-        if (record[i].form != HELD_PLAIN) held_share(pool, &record[i]);
+    struct held *record = a->merged;
+    memcpy(record, first, a->count_at + a->record.bytes);
+    for (const struct held *value = first, *end = first + a->record.values; value < end; value++)
+        if (value->form != HELD_PLAIN) held_share(pool, value);
     aggregates_merge(a, pool, record, work, later);
     return record;
 }
+void aggregates_release_merged(const struct aggregates *a, struct pool *pool) { held_release_all(pool, a->merged, a->record.values); }
 void aggregates_clear(const struct aggregates *a, struct pool *pool, struct held *record)
 {
-    for (uint32_t i = 0; i < a->record.values; i++) held_clear(pool, &record[i]);
-    memset(numbers_of(a, record, 0), 0, a->record.bytes);
+    held_release_all(pool, record, a->record.values);
+    memset(record, 0, a->count_at + a->record.bytes);
 }
 
 /* The wide form has room for far more numbers than anybody has seen: so their sum stays far from its ends, and so do those of many panes. */
@@ -363,22 +394,23 @@ __attribute__((noinline)) static struct value spread_result(const struct aggrega
     const struct part *part = a->parts;
     struct sum sum, square;
     while (part->kind != PART_SUM || part->argument != squares->argument) part++;
-    uint64_t numbers = *numbers_of(a, record, part->bytes), count = numbers & SUM_COUNT;
+    uint64_t numbers = *numbers_at(record, part->bytes), count = numbers & SUM_COUNT;
     if (count < 2 || (numbers & IS_OF_DURATIONS) != 0) return value_null();
-    sum_load(a, part, record, work, &sum);
-    sum_load(a, squares, record, work, &square);
+    sum_load(part, record, work, &sum);
+    sum_load(squares, record, work, &square);
     double variance = exact_variance(sum.form, sum.limbs, square.form, square.limbs, count);
     return value_float(is_variance ? variance : sqrt(variance));
 }
-static struct value part_result(const struct aggregates *a, enum aggregate kind, const struct part *part, const struct held *record, struct work *work)
+__attribute__((noinline)) static struct value part_result(const struct aggregates *a, enum aggregate kind, const struct part *part,
+                                                          const struct held *record, struct work *work)
 {
-    uint64_t *numbers = numbers_of(a, record, part->bytes);                    /* not every part has any */
+    uint64_t *numbers = numbers_at(record, part->bytes);                    /* not every part has any */
     struct sum sum;
     switch (part->kind) {
     case PART_COUNT: return value_int((int64_t)*numbers);
     case PART_SUM:
         if ((*numbers & SUM_COUNT) == 0 && (kind == AGGREGATE_AVG || (*numbers & HAS_SEEN_TIMES) != 0)) return value_null();
-        sum_load(a, part, record, work, &sum);
+        sum_load(part, record, work, &sum);
         return kind == AGGREGATE_AVG ? mean_result(&sum, *numbers) : sum_result(&sum, *numbers);
     case PART_SQUARES: return spread_result(a, part, record, work, kind == AGGREGATE_VARIANCE);
     case PART_MIN: case PART_MAX: case PART_FIRST: case PART_LAST: return held_get(&record[part->value], work);
@@ -478,13 +510,20 @@ __attribute__((noinline)) static struct value result_of_values(const struct aggr
     }
 }
 
+static inline struct value usual_result(const struct aggregates *a, enum aggregate kind, const struct part *part, const struct held *record, struct work *work)
+{
+    if (is_extreme(part)) return held_get(&record[part->value], work);
+    const uint64_t *numbers = numbers_at(record, part->bytes);
+    bool is_plain_mean = kind == AGGREGATE_AVG && is_plain_sum(part, record) && (*numbers & SUM_COUNT) > 0;
+    return is_plain_mean ? value_float(exact_mean(EXACT_SUM, numbers + 1, *numbers & SUM_COUNT)) : part_result(a, kind, part, record, work);
+}
 void aggregates_results(const struct aggregates *a, const struct held *record, struct work *work, struct aggregate_rows rows, struct value *results)
 {
-    uint64_t count = aggregates_count(a, record);
-    for (uint32_t i = 0; i < a->window->aggregates_count; i++) {
-        const struct program_aggregate *aggregate = &a->window->aggregates[i];
-        if (a->part_of[i] != PROGRAM_NONE) results[i] = part_result(a, aggregate->kind, &a->parts[a->part_of[i]], record, work);
-        else if (aggregate->kind == AGGREGATE_COUNT) results[i] = value_int((int64_t)count);
-        else results[i] = result_of_values(a, aggregate, work, rows.values, rows.count);
+    const uint32_t *part = a->part_of;
+    for (const struct program_aggregate *aggregate = a->window->aggregates, *end = aggregate + a->window->aggregates_count; aggregate < end; aggregate++) {
+        if (*part != PROGRAM_NONE) *results = usual_result(a, aggregate->kind, &a->parts[*part], record, work);
+        else if (aggregate->kind == AGGREGATE_COUNT) *results = value_int((int64_t)aggregates_count(a, record));
+        else *results = result_of_values(a, aggregate, work, rows.values, rows.count);
+        part++, results++;
     }
 }

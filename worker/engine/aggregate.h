@@ -23,8 +23,10 @@ uint64_t aggregates_count(const struct aggregates *aggregates, const struct held
 void aggregates_add(const struct aggregates *aggregates, struct pool *pool, struct held *record, struct work *work, const struct value *values);
 /* `later` came after what is in `record`; it stays as it is. */
 void aggregates_merge(const struct aggregates *aggregates, struct pool *pool, struct held *record, struct work *work, const struct held *later);
-/* The same into a new record in the work's memory, which the caller clears. NULL: there is none left for this input. */
-struct held *aggregates_merged(const struct aggregates *aggregates, struct pool *pool, const struct held *first, struct work *work, const struct held *later);
+/* The same into a record of `aggregates`, which has only one: it is valid until aggregates_release_merged, which must follow. */
+const struct held *aggregates_merged(const struct aggregates *aggregates, struct pool *pool, const struct held *first, struct work *work,
+                                     const struct held *later);
+void aggregates_release_merged(const struct aggregates *aggregates, struct pool *pool);
 void aggregates_clear(const struct aggregates *aggregates, struct pool *pool, struct held *record);
 struct aggregate_rows {       /* the kept arguments of events, row after row; zeroed if there are none */
     const struct value *values;

@@ -78,7 +78,6 @@ void build_free(struct build *build)
 /* ---- one event ---- */
 static inline struct value item_value(struct vm *vm, const struct item *item)
 {
-    if (item->given != PROGRAM_NONE) return vm->given[item->given];
     const struct event *event = vm->event;
     if (item->field != PROGRAM_NONE && event->kind != EVENT_BUILT && !work_is_spent(&vm->work)) {
         const struct scan_value *found = &event->values[item->field];
@@ -86,27 +85,27 @@ static inline struct value item_value(struct vm *vm, const struct item *item)
         if (found->kind == SCAN_NUMBER && number_is_shortest(found->text)) return value_unread(found->text);
     }
     if (item->path != PROGRAM_NONE && event->kind == EVENT_BUILT && event->has_parts && event->captures != NULL && !work_is_spent(&vm->work))
-        return event_item(&vm->work, event, vm->program, item->path);
+        return event_captured(&vm->work, event, item->path);
     return vm_read(vm, item->code, item->path);
 }
 
 __attribute__((always_inline)) static inline bool run_items(const struct build *build, struct vm *vm, const struct value *values, struct event *built)
 {
     uint32_t count = build->op->items_count;
+    bool has_form = build->has_form;
     struct value_member *fields = work_alloc_structure(&vm->work, count * sizeof *fields), *next = fields;
     if (fields == NULL) return false;
-    for (const struct item *item = build->items; item < build->items + count; item++) {
-        struct value v = values != NULL ? *values++ : item_value(vm, item);
-        if (v.kind == VALUE_NULL) continue;
-        if (!build->has_form && text_is(item->name, "event_type")) {
-            if (v.kind == VALUE_STRING && v.count > 0) built->type = value_text(v);
-            continue;
-        }
-        *next++ = (struct value_member){ .key = item->name, .value = v };
+    for (const struct item *item = build->items, *end = item + count; item < end; item++) {
+        if (values != NULL) next->value = *values++;
+        else if (item->given != PROGRAM_NONE) next->value = vm->given[item->given];
+        else next->value = item_value(vm, item);
+        next->key = item->name;
+        if (has_form || !text_is(item->name, "event_type")) next += next->value.kind != VALUE_NULL;
+        else if (next->value.kind == VALUE_STRING && next->value.count > 0) built->type = value_text(next->value);
     }
     built->fields = fields;
     built->fields_count = (uint32_t)(next - fields);
-    if (build->has_form) built->form = &build->form;
+    if (has_form) built->form = &build->form;
     return true;
 }
 
@@ -125,7 +124,7 @@ static bool add_items(const struct build *build, struct vm *vm, struct event *ma
     if (fields == NULL) return false;
     if (count > 0) memcpy(fields, made->fields, count * sizeof *fields);
     for (const struct item *item = build->items; item < build->items + items_count; item++) {
-        struct value v = item_value(vm, item);
+        struct value v = item->given != PROGRAM_NONE ? vm->given[item->given] : item_value(vm, item);
         uint32_t at = 0;
         if (text_is(item->name, "event_type")) {
             if (v.kind == VALUE_STRING && v.count > 0) made->type = value_text(v);

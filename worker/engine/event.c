@@ -68,7 +68,7 @@ struct event_slot *event_slots_create(const struct program_part_read *reads, uin
     return slots;
 }
 
-static struct value capture_path(struct work *work, const struct event *event, uint32_t index)
+struct value event_captured(struct work *work, const struct event *event, uint32_t index)
 {
     struct event_slot slot = event->captures->slots[index];
     const struct held *held = &event->captures->values[slot.first], *end = held + slot.count;
@@ -107,8 +107,13 @@ __attribute__((noinline)) static struct value find_path(struct work *work, const
 {
     const struct program_path *path = &program->paths[index];
     if (event->kind != EVENT_BUILT) return event->cache[index] = read_path(work, event, path, event->nested[index]);
-    if (event->has_parts && event->captures != NULL) return read_number(capture_path(work, event, index));
+    if (event->has_parts && event->captures != NULL) return read_number(event_captured(work, event, index));
     return event->has_parts ? part_path(work, event, path) : follow(work, built_field(event, path->segments[0]), path);
+}
+
+__attribute__((noinline)) static struct value read_long_number(struct text text, struct value *cached)
+{
+    return *cached = value_of_parsed(number_parse(text));
 }
 
 struct value event_read_path(struct work *work, const struct event *event, const struct program *program, uint32_t index)
@@ -116,8 +121,10 @@ struct value event_read_path(struct work *work, const struct event *event, const
     const struct program_path *path = &program->paths[index];
     bool is_number = event->kind != EVENT_BUILT && path->segments_count == 1 && event->values[path->field].kind == SCAN_NUMBER;
     if (!is_number) return find_path(work, event, program, index);
-    struct value *cached = &event->cache[index];
-    return *cached = value_of_number(event->values[path->field].text);
+    struct text text = event->values[path->field].text;
+    struct number_short simple;
+    if (!number_read_short(text, &simple)) return read_long_number(text, &event->cache[index]);
+    return event->cache[index] = value_of_parsed(number_of_short(&simple));
 }
 
 bool event_has_field(const struct event *event, const struct program *program, uint32_t index)
@@ -136,7 +143,7 @@ struct value event_item(struct work *work, const struct event *event, const stru
         if (found->kind == SCAN_STRING) return value_string_of_input(found->text);
         if (found->kind == SCAN_NUMBER && number_is_shortest(found->text)) return value_unread(found->text);
     } else if (event->kind == EVENT_BUILT && event->has_parts && event->captures != NULL) {
-        return capture_path(work, event, index);
+        return event_captured(work, event, index);
     }
     struct value v = event_path(work, event, program, index);
     return v.kind == VALUE_NULL && !event_has_field(event, program, index) ? held_missing() : v;
@@ -215,10 +222,16 @@ static bool append_member(struct text_builder *out, struct text name, struct val
 }
 
 /* Of text that may be read up to the end of its last block. */
+static inline char *copy_blocks(char *to, const char *from, size_t length)    /* length > 0; returns where it ends */
+{
+    size_t i = 0;
+    do memcpy(to + i, from + i, EVENT_TEXT_BLOCK);
+    while ((i += EVENT_TEXT_BLOCK) < length);
+    return to + length;
+}
 static inline void append_blocks(struct text_builder *out, const char *from, size_t length)
 {
-    char *at = text_builder_reserve(out, length + EVENT_TEXT_BLOCK);
-    for (size_t i = 0; i < length; i += EVENT_TEXT_BLOCK) memcpy(at + i, from + i, EVENT_TEXT_BLOCK);
+    (void)copy_blocks(text_builder_reserve(out, length + EVENT_TEXT_BLOCK), from, length);
     out->length += length;
 }
 
@@ -252,7 +265,7 @@ static void append_head(struct text_builder *out, struct text type)
 }
 
 /* What append_built writes, from pieces made when the program was loaded. */
-static bool append_formed(struct work *work, const struct event *event, struct text_builder *out)
+static inline bool append_formed(struct work *work, const struct event *event, struct text_builder *out)
 {
     const struct event_form *form = event->form;
     size_t length_max = out->length + LIMIT_PAYLOAD_BYTES_MAX;
@@ -260,16 +273,19 @@ static bool append_formed(struct work *work, const struct event *event, struct t
     else append_head(out, event->type);
     append_time(work, out, event->time_ms);
     bool is_ok = true;
-    for (uint32_t i = 0; i < event->fields_count && is_ok; i++) {
-        const struct value_member *field = &event->fields[i];
-        append_blocks(out, field->key.data - 2, field->key.length + 4);
-        is_ok = append_value(out, field->value, length_max);
+    for (const struct value_member *field = event->fields, *end = field + event->fields_count; field < end && is_ok; field++) {
+        size_t frame = field->key.length + 4, length = out->length + frame;
+        char *at = copy_blocks(text_builder_reserve(out, frame + NUMBER_TEXT_BYTES), field->key.data - 2, frame);
+        out->length = length;
+        if (field->value.kind == VALUE_INT && length <= length_max) out->length = length + number_format_i64(field->value.integer, at);
+        else if (field->value.kind == VALUE_FLOAT && length <= length_max) out->length = length + number_format_f64(field->value.number, at);
+        else is_ok = append_value(out, field->value, length_max);
     }
     text_append_char(out, '}');
     return is_ok;
 }
 
-static bool append_built(struct work *work, const struct event *event, struct text_builder *out)
+__attribute__((noinline)) static bool append_built(struct work *work, const struct event *event, struct text_builder *out)
 {
     uint32_t count;
     uint64_t steps_left = work_suspend(work);

@@ -80,6 +80,8 @@ static inline struct value event_path(struct work *work, const struct event *eve
 }
 /* The same for a built event: a number that would be written as it stands is not read, but VALUE_UNSET. held_missing(): there is no such field. */
 struct value event_item(struct work *work, const struct event *event, const struct program *program, uint32_t path);
+/* event_item of an event that has `captures`. */
+struct value event_captured(struct work *work, const struct event *event, uint32_t path);
 /* Of a path that is one field: whether the event has it, perhaps null. */
 bool event_has_field(const struct event *event, const struct program *program, uint32_t path);
 /* The column of the row that was found in the table; PROGRAM_ASKED: true if there is one. */

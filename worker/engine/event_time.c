@@ -100,7 +100,7 @@ static void waiting_due(struct pipeline *p, struct stage *stage, struct cell *ce
     store_remove(&stage->store, cell);
 }
 /* The message may hold more events, so what was found out about it is needed again. */
-static void let_others_run(struct pipeline *p, int64_t time_ms)
+__attribute__((noinline)) static void let_others_run(struct pipeline *p, int64_t time_ms)
 {
     struct event_time *time = p->event_time;
     uint32_t route = p->matched_route;
@@ -117,7 +117,8 @@ static void let_others_run(struct pipeline *p, int64_t time_ms)
 /* All that take it, though the time of one counts. */
 static void count_sources(struct pipeline *p, bool is_late)
 {
-    for (uint32_t i = 0; i < p->counted_count; i++) count(is_late ? &p->counted[i]->events_late : &p->counted[i]->events_in, p->counted[i]->is_taking);
+    for (struct source **source = p->counted, **end = source + p->counted_count; source != end; source++)
+        count(is_late ? &(*source)->events_late : &(*source)->events_in, (*source)->is_taking);
 }
 
 static bool is_ahead(const struct pipeline *p, const struct program_from *from, int64_t time_ms)
@@ -134,7 +135,7 @@ void event_time_see(struct pipeline *p, const struct program_from *from)
     p->is_kept = false;
 }
 
-void event_time_take(struct pipeline *p, struct source *source, const struct arrival *arrival, struct pipeline_result *result)
+bool event_time_take(struct pipeline *p, struct source *source, const struct arrival *arrival, struct pipeline_result *result)
 {
     const struct program_from *from = source->from;
     int64_t time_ms;
@@ -148,15 +149,12 @@ void event_time_take(struct pipeline *p, struct source *source, const struct arr
         p->counters.last_late_by_ms = (uint64_t)((p->vm.now_ms > p->event_time->target_ms ? p->vm.now_ms : p->event_time->target_ms) - time_ms);
         result->fate = PIPELINE_FILTERED;
         result->is_late = true;
-    } else if (p->event_time->lateness_ms == 0 && !p->event_time->is_behind) {
+    } else if (p->event_time->lateness_ms == 0 && !p->event_time->is_behind && p->event_time->room.store.count == 0) {      /* else those are read first */
         count_sources(p, false);
         reach(p, time_ms);
         p->outputs = p->dropped = 0;
         p->is_kept = false;
-        if (!p->event_time->is_behind) {
-            input_run(p, arrival, time_ms, result);
-            return;
-        }
+        if (!p->event_time->is_behind) return true;
         wait_for(p, arrival, time_ms);
         result->fate = PIPELINE_PASSED;
         result->is_waiting = true;
@@ -167,4 +165,5 @@ void event_time_take(struct pipeline *p, struct source *source, const struct arr
         result->fate = PIPELINE_PASSED;
         result->is_waiting = true;
     }
+    return false;
 }

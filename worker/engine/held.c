@@ -184,7 +184,7 @@ static void set_text(struct pool *pool, struct held *held, uint8_t kind, bool is
     held->length = (uint32_t)text.length;
     pool->held_bytes += text_weight(held->length);
 }
-void held_set_any(struct pool *pool, struct held *held, struct work *work, struct value v)
+__attribute__((noinline)) static void set_other(struct pool *pool, struct held *held, struct work *work, struct value v)
 {
     if (is_text(v.kind, v.is_source)) {
         set_text(pool, held, v.kind, v.is_source, text_of_value(v));
@@ -200,6 +200,17 @@ void held_set_any(struct pool *pool, struct held *held, struct work *work, struc
     }
     held_clear(pool, held);
     *held = (struct held){ .kind = v.kind, .integer = v.kind == VALUE_NULL ? 0 : bits_of(v) };
+}
+/* Most texts are short: those are one word. */
+void held_set_any(struct pool *pool, struct held *held, struct work *work, struct value v)
+{
+    bool is_short = (v.kind == VALUE_STRING || v.kind == VALUE_UNSET) && v.count - 1 < HELD_TEXT_BYTES && held->form == HELD_PLAIN;
+    if (!is_short) {
+        set_other(pool, held, work, v);
+        return;
+    }
+    uint64_t word = number_load_word(v.string, v.count) >> 8 * (HELD_TEXT_BYTES - v.count);
+    *held = (struct held){ .kind = v.kind, .is_source = v.is_source, .length = v.count, .integer = (int64_t)word };
 }
 void held_share(struct pool *pool, const struct held *copy)
 {

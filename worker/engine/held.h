@@ -62,6 +62,11 @@ void held_shift(struct pool *pool, struct held *array, struct work *work, uint32
 /* All of them, also more than a value can have. NULL: there are none, or no memory is left for this input. */
 const struct value *held_items(const struct held *array, struct work *work, uint32_t *count);
 void held_release(struct pool *pool, const struct held *held);                  /* of one that is not plain, and is not used again */
+static inline void held_release_all(struct pool *pool, const struct held *values, uint32_t count)     /* plain or not; they are left as they are */
+{
+    for (const struct held *end = values + count; values < end; values++)
+        if (values->form != HELD_PLAIN) held_release(pool, values);
+}
 static inline void held_clear(struct pool *pool, struct held *held)             /* null again */
 {
     if (held->form != HELD_PLAIN) held_release(pool, held);

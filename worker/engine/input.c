@@ -255,13 +255,6 @@ static inline struct route *usual_route(struct pipeline *p)
     return type->kind == SCAN_STRING && !p->has_own_rules ? find_route(p, type->text) : NULL;
 }
 
-static inline void deliver_original(struct pipeline *p, struct text source, struct pipeline_result *result)
-{
-    struct route *route = usual_route(p);
-    if (route != NULL) deliver(p, &p->original, route, result);
-    else deliver_unnamed(p, source, result);
-}
-
 /* ---- reading ---- */
 static void read_number(const struct pipeline *p, struct pipeline_result *result)
 {
@@ -312,16 +305,19 @@ __attribute__((noinline)) static void read_other(struct pipeline *p, enum scan_s
     else reject(p, status, payload, result);
 }
 
-static inline void run_original(struct pipeline *p, struct text source, struct text payload, int64_t time_ms, struct pipeline_result *result)
+/* `route`: its usual_route. */
+static inline void run_original(struct pipeline *p, struct route *route, struct text source, struct text payload, int64_t time_ms,
+                                struct pipeline_result *result)
 {
     p->original.time_ms = time_ms;
     p->original.payload = payload;
     stream_forget_values(p);
-    deliver_original(p, source, result);
+    if (route != NULL) deliver(p, &p->original, route, result);
+    else deliver_unnamed(p, source, result);
 }
 
 /* ---- by its own time ---- */
-static void run_injected(struct pipeline *p, struct text type, int64_t time_ms, struct pipeline_result *result)
+__attribute__((noinline)) static void run_injected(struct pipeline *p, struct text type, int64_t time_ms, struct pipeline_result *result)
 {
     struct event event = p->original;
     struct route *route = find_route(p, type);
@@ -332,10 +328,11 @@ static void run_injected(struct pipeline *p, struct text type, int64_t time_ms, 
     else result->unknown_type = type;
 }
 
-void input_run(struct pipeline *p, const struct arrival *arrival, int64_t time_ms, struct pipeline_result *result)
+/* The event that was read last goes to its streams. */
+__attribute__((noinline)) static void input_run(struct pipeline *p, const struct arrival *arrival, int64_t time_ms, struct pipeline_result *result)
 {
     if (arrival->type.length > 0) run_injected(p, arrival->type, time_ms, result);
-    else run_original(p, arrival->source, arrival->payload, time_ms, result);
+    else run_original(p, usual_route(p), arrival->source, arrival->payload, time_ms, result);
 }
 
 static enum scan_status scan_injected(struct pipeline *p, struct text fields)
@@ -362,7 +359,7 @@ void input_run_again(struct pipeline *p, uint32_t route, struct text topic, cons
 }
 
 /* Marks those that take the event; the first of them says where its time stands. NULL: none does. */
-static struct source *timing_source(struct pipeline *p, const struct arrival *arrival)
+__attribute__((noinline)) static struct source *timing_source(struct pipeline *p, const struct arrival *arrival)
 {
     bool is_injected = arrival->type.length > 0;
     struct naming naming = { .is_named = true };
@@ -389,9 +386,10 @@ __attribute__((noinline)) static void take_timed(struct pipeline *p, const struc
 {
     struct route *route = arrival->type.length > 0 ? NULL : usual_route(p);
     bool are_all = route != NULL && route == p->plain;
-    for (uint32_t i = 0; are_all && i < p->counted_count; i++) p->counted[i]->is_taking = true;
+    for (struct source **one = p->counted, **end = one + p->counted_count; are_all && one != end; one++) (*one)->is_taking = true;
     struct source *source = are_all ? p->counted[0] : timing_source(p, arrival);
-    if (source != NULL) event_time_take(p, source, arrival, result);
+    if (source != NULL && !event_time_take(p, source, arrival, result)) return;
+    if (route != NULL) run_original(p, route, arrival->source, arrival->payload, p->vm.now_ms, result);
     else input_run(p, arrival, p->vm.now_ms, result);
 }
 
@@ -412,7 +410,7 @@ static inline void read_original(struct pipeline *p, struct text source, struct 
         return;
     }
     if (p->event_time != NULL) take_timed(p, &(struct arrival){ .source = source, .payload = payload }, result);
-    else run_original(p, source, payload, p->vm.now_ms, result);
+    else run_original(p, usual_route(p), source, payload, p->vm.now_ms, result);
 }
 
 /* Not the message as it came, but what was found in it; so the usual case needs no call. */

@@ -76,7 +76,7 @@ void key_append(struct work *work, struct bytes_buffer *memory, struct value v)
     UNREACHABLE();
 }
 
-__attribute__((noinline)) static struct key key_of_any(struct work *work, struct bytes_buffer *memory, struct value v)
+struct key key_of_any(struct work *work, struct bytes_buffer *memory, struct value v)
 {
     memory->length = 0;
     if (v.kind == VALUE_STRING) append_tagged(memory, VALUE_STRING, v.string, v.count);   /* alone it needs no length */
@@ -86,15 +86,6 @@ __attribute__((noinline)) static struct key key_of_any(struct work *work, struct
     if (is_written_otherwise) value_write(work, v, memory);
     if (memory->length - length > UINT16_MAX) memory->length = length;
     return (struct key){ .data = (const char *)memory->data, .length = (uint32_t)length, .more = (uint32_t)(memory->length - length) };
-}
-
-struct key key_of(struct work *work, struct bytes_buffer *memory, struct value v)
-{
-    if (v.kind != VALUE_INT || memory->capacity <= sizeof v.integer) return key_of_any(work, memory, v);
-    memory->data[0] = VALUE_INT;
-    memcpy(memory->data + 1, &v.integer, sizeof v.integer);
-    memory->length = 1 + sizeof v.integer;
-    return (struct key){ .data = (const char *)memory->data, .length = 1 + sizeof v.integer };
 }
 
 __attribute__((noinline)) static struct value value_as_written(struct work *work, struct key key)

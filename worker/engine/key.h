@@ -12,7 +12,17 @@ struct key {
 /* Of several values together: keys of joins, of `distinct` beside a partition. Appends to `memory`. */
 void key_append(struct work *work, struct bytes_buffer *memory, struct value v);
 /* Of one value. `memory` is emptied and borrowed as long as the key is used. */
-struct key key_of(struct work *work, struct bytes_buffer *memory, struct value v);
+struct key key_of_any(struct work *work, struct bytes_buffer *memory, struct value v);
+#define KEY_NUMBER_BYTES 9u   /* its kind, and a word */
+static inline struct key key_of(struct work *work, struct bytes_buffer *memory, struct value v)
+{
+    uint8_t *data = memory->data;
+    if (v.kind != VALUE_INT || memory->capacity < KEY_NUMBER_BYTES) return key_of_any(work, memory, v);
+    data[0] = VALUE_INT;
+    memcpy(data + 1, &v.integer, sizeof v.integer);
+    memory->length = KEY_NUMBER_BYTES;
+    return (struct key){ .data = (const char *)data, .length = KEY_NUMBER_BYTES };
+}
 /* The value of a key made by key_of, as it was written. Texts are borrowed from it. */
 struct value key_value(struct work *work, struct key key);
 bool key_is_good(struct key key);              /* read from bytes that somebody else wrote: can key_value take it? */
@@ -35,7 +45,7 @@ static inline uint64_t key_hash(struct key key, uint64_t seed)
     uint64_t number;
     if (key.length == 0) return 0;
     uint64_t tagged = seed ^ (uint8_t)key.data[0];
-    if (key.length != 1 + sizeof number) return key_hash_bytes(text_slice(key.data + 1, key.length - 1), seed, tagged);
+    if (key.length != KEY_NUMBER_BYTES) return key_hash_bytes(text_slice(key.data + 1, key.length - 1), seed, tagged);
     memcpy(&number, key.data + 1, sizeof number);
     return key_fold(KEY_ODD_2, key_fold(number ^ seed ^ KEY_ODD_1, number ^ tagged ^ KEY_ODD_0));
 }

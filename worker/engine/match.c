@@ -66,17 +66,22 @@ static void forget_shared(struct offer *offer)
     const struct match *m = offer->stage->own;
     for (uint64_t known = offer->shared_known; known != 0; known &= known - 1) held_clear(&offer->stage->store.pool, &m->shared[__builtin_ctzll(known)]);
 }
-__attribute__((noinline)) static void capture_own(struct offer *offer, const struct program_capture *capture, struct held *held)
+__attribute__((noinline)) static void capture_own(struct offer *offer, const struct way *way, struct held *row)
 {
+    const struct program_match *program = offer->stage->op->match;
     struct pool *pool = &offer->stage->store.pool;
     struct work *work = &offer->p->vm.work;
-    uint64_t steps_left = work_suspend(work);
-    if (capture->kind == PROGRAM_CAPTURE_COUNT) *held = (struct held){ .kind = VALUE_INT, .integer = held->integer + 1 };
-    else if (capture->kind == PROGRAM_CAPTURE_TIMES) held_push(pool, held, work, value_int(offer->p->vm.now_ms));
-    else if (program_loop_is_open(offer->stage->op->match->steps[capture->step].loop) && capture->kind == PROGRAM_CAPTURE_EVENT)
-        held_push(pool, held, work, read_capture(offer, capture));
-    else held_set(pool, held, work, read_capture(offer, capture));
-    work_resume(work, steps_left);
+    for (uint32_t i = way->shared_count; i < way->captures_count; i++) {
+        const struct program_capture *capture = &program->captures[way->captures[i].index];
+        struct held *held = &row[way->captures[i].index];
+        uint64_t steps_left = work_suspend(work);
+        if (capture->kind == PROGRAM_CAPTURE_COUNT) *held = (struct held){ .kind = VALUE_INT, .integer = held->integer + 1 };
+        else if (capture->kind == PROGRAM_CAPTURE_TIMES) held_push(pool, held, work, value_int(offer->p->vm.now_ms));
+        else if (program_loop_is_open(program->steps[capture->step].loop) && capture->kind == PROGRAM_CAPTURE_EVENT)
+            held_push(pool, held, work, read_capture(offer, capture));
+        else held_set(pool, held, work, read_capture(offer, capture));
+        work_resume(work, steps_left);
+    }
 }
 static bool is_complete(const struct match *m, const struct run *run)
 {
@@ -96,29 +101,30 @@ static void find_end(const struct match *m, struct run *run)
         if (last < run->ends_ms) run->ends_ms = last;
     }
 }
+__attribute__((noinline)) static void note_time(const struct pipeline *p, const struct match *m, struct run *run)
+{
+    more_of(run)->last_ms = p->vm.now_ms;
+    more_of(run)->turn = p->vm.work.input;
+    find_end(m, run);
+}
 static double bound_of(const struct held *held)
 {
     if (held->kind == VALUE_FLOAT) return held->number;
     return held->kind == VALUE_INT && held->integer <= EXACT_MAX && held->integer >= -EXACT_MAX ? (double)held->integer : (double)NAN;
 }
-static void capture(struct offer *offer, struct held *row, struct run *run, uint32_t step)
+static inline void capture(struct offer *offer, const struct match *m, struct held *row, struct run *run, uint32_t step)
 {
-    const struct match *m = offer->stage->own;
     const struct way *way = &m->ways[step];
-    const uint32_t *at = way->captures;
-    for (const uint32_t *end = at + way->shared_count; at < end; at++) {
-        uint32_t shared = m->shared_as[*at];
-        if ((offer->shared_known >> shared & 1) == 0) make_shared(offer, m, shared);
-        held_copy(&offer->stage->store.pool, &row[*at], &m->shared[shared]);
+    const struct way_capture *at = way->captures;
+    for (const struct way_capture *end = at + way->shared_count; at < end; at++) {
+        if ((offer->shared_known >> at->shared & 1) == 0) make_shared(offer, m, at->shared);
+        held_copy(&offer->stage->store.pool, &row[at->index], &m->shared[at->shared]);
     }
-    for (const uint32_t *end = way->captures + way->captures_count; at < end; at++) capture_own(offer, &m->program->captures[*at], &row[*at]);
+    if (way->shared_count < way->captures_count) capture_own(offer, way, row);
     run->input = (uint16_t)offer->input;
-    run->at[m->program->steps[step].group] = (uint8_t)step;
+    run->at[way->group] = (uint8_t)step;
     run->bound = way->bound == PROGRAM_NONE ? 0 : bound_of(&row[way->bound]);
-    if (!m->has_more) return;
-    more_of(run)->last_ms = offer->p->vm.now_ms;
-    more_of(run)->turn = offer->p->vm.work.input;
-    find_end(m, run);
+    if (m->has_more) note_time(offer->p, m, run);
 }
 
 /* ---- conditions ---- */
@@ -209,6 +215,10 @@ static inline void make_gate(struct offer *offer, const struct match *m, uint32_
     const struct program_condition *condition = &next->condition;
     struct gate *gate = &m->gates[at];
     offer->gates_known |= UINT64_C(1) << at;
+    if (m->ways[at].shares_gate) {                          /* those without code are made in order */
+        *gate = gate[-1];
+        return;
+    }
     if (next->input != offer->input || !fits_alone(offer, condition)) {
         *gate = (struct gate){ .low = INFINITY, .high = -INFINITY };
         return;
@@ -299,13 +309,12 @@ static bool is_full(const struct match *m, const struct held *row, uint32_t step
 {
     return m->counts[step] != PROGRAM_NONE && row[m->counts[step]].integer >= LIMIT_MATCH_LOOP_EVENTS_MAX;
 }
-static void advance(struct offer *offer, struct held *row, struct run *run, uint32_t step)
+__attribute__((always_inline)) static inline void advance(struct offer *offer, struct held *row, struct run *run, uint32_t step)
 {
-    offer->p->is_kept = true;
     const struct match *m = offer->stage->own;
-    const struct program_match *program = m->program;
-    capture(offer, row, run, step);
-    bool is_matched = (program->groups_count == 1 ? (m->complete >> step & 1) != 0 : is_complete(m, run)) & !program->is_absence;
+    offer->p->is_kept = true;
+    capture(offer, m, row, run, step);
+    bool is_matched = m->program->groups_count == 1 ? m->ways[step].is_match : is_complete(m, run) && !m->program->is_absence;
     run->is_matched = is_matched;
     run->is_over = is_matched & m->matches_once;
 }
@@ -326,6 +335,8 @@ __attribute__((noinline)) static void offer_to_run(struct offer *offer, struct h
 static uint32_t first_step(struct offer *offer)
 {
     const struct match *m = offer->stage->own;
+    const struct program_step *first = m->program->steps;
+    if (m->begins_plainly) return first->input == offer->input && fits_alone(offer, &first->condition) && !work_is_spent(&offer->p->vm.work) ? 0 : PROGRAM_NONE;
     for (uint32_t g = 0; g < m->program->groups_count; g++)
         if (is_step_taking(offer, m->blank, NULL, m->group_steps[g], false)) return m->group_steps[g];
     return PROGRAM_NONE;
@@ -392,7 +403,7 @@ static uint64_t loop_bytes(const struct match *m, const struct held *row)
 }
 
 /* What this turn has decided happens: matches leave in the order of their runs, then those that are over are forgotten. */
-static void finish_runs(struct pipeline *p, struct stage *stage, struct cell *cell, uint32_t first, uint32_t end)
+__attribute__((noinline)) static void finish_runs(struct pipeline *p, struct stage *stage, struct cell *cell, uint32_t first, uint32_t end)
 {
     const struct match *m = stage->own;
     struct key key = { 0 };
@@ -413,7 +424,7 @@ static void finish_runs(struct pipeline *p, struct stage *stage, struct cell *ce
 /* ---- time ---- */
 /* An absence matches when its time comes. Of several at one time the oldest is first, though runs that are found by an equality lie in cells of
  * their own: such a cell is as old as its run that is next. */
-static void expect_absence(struct pipeline *p, struct stage *stage, struct cell *cell)
+__attribute__((noinline)) static void expect_absence(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
     const struct run *next = NULL;
     for (uint32_t i = 0; i < cell->rows_count; i++) {
@@ -449,7 +460,7 @@ static void match_due(struct pipeline *p, struct stage *stage, struct cell *cell
 }
 
 /* ---- events ---- */
-static struct key key_at(struct offer *offer, const struct program_code *code, uint32_t path)
+static inline struct key key_at(struct offer *offer, const struct program_code *code, uint32_t path)
 {
     struct pipeline *p = offer->p;
     return key_of(&p->vm.work, &offer->stage->key, stage_read(p, offer->event, code, path));
@@ -464,7 +475,9 @@ static uint64_t runs_concerned(const struct offer *offer, const char *at, uint32
     for (const char *next = at + count * run_bytes; next > at;) {
         const struct run *run = (const struct run *)(const void *)(next -= run_bytes);
         const struct gate *gate = &gates[run->at[0] % MATCH_GATES];
-        concerned = 2 * concerned + ((now_ms > run->ends_ms) | !((run->bound < gate->low) | (run->bound > gate->high)));
+        double within = gate->low > run->bound ? gate->low : run->bound;       /* NAN stays */
+        within = gate->high < within ? gate->high : within;
+        concerned = 2 * concerned + ((now_ms > run->ends_ms) | !islessgreater(within, run->bound));
     }
     return concerned;
 }

@@ -18,6 +18,12 @@ static void find_lifetime(const struct match *m, uint32_t at, uint32_t end)
     if (next == end) way->since_first = shorter(way->since_first, steps[end - 1].within_ms);
     if (next == end && !m->program->is_absence) way->since_last = shorter(way->since_last, steps[end - 1].since_previous_ms);
 }
+static bool asks_alike(const struct program_step *a, const struct program_step *b)        /* but for the capture that it compares with */
+{
+    const struct program_condition *x = &a->condition, *y = &b->condition;
+    if (a->input != b->input || x->comparisons_count != 1 || y->comparisons_count != 1 || x->rest.count > 0 || y->rest.count > 0) return false;
+    return x->comparisons[0].kind == y->comparisons[0].kind && x->comparisons[0].path == y->comparisons[0].path;
+}
 static void find_straight(struct match *m, uint32_t at)
 {
     const struct program_match *program = m->program;
@@ -30,6 +36,8 @@ static void find_straight(struct match *m, uint32_t at)
     const struct program_condition *next = &program->steps[at + 1].condition;
     if (next->code.count == 0) m->plain |= UINT32_C(1) << at;
     if (next->comparisons_count > 0) m->ways[at].bound = next->comparisons[0].capture;
+    bool are_plain = at > 0 && (m->plain >> (at - 1) & 3) == 3;
+    m->ways[at].shares_gate = are_plain && asks_alike(&program->steps[at], &program->steps[at + 1]);
 }
 static void find_ways(struct match *m)
 {
@@ -42,6 +50,8 @@ static void find_ways(struct match *m)
         uint32_t end = m->group_steps[g], next = end;
         for (uint32_t i = end; i > m->group_steps[g - 1]; i--) {
             m->ways[i - 1].required = next;
+            m->ways[i - 1].group = program->steps[i - 1].group;
+            m->ways[i - 1].is_match = next == end && groups == 1 && !program->is_absence;
             if (next == end) m->complete |= UINT32_C(1) << (i - 1);
             if (!program_loop_is_optional(program->steps[i - 1].loop)) next = i - 1;
         }
@@ -79,13 +89,12 @@ static uint32_t first_like(const struct program_match *program, uint32_t index)
 static void sort_captures(struct match *m)
 {
     const struct program_match *program = m->program;
-    for (uint32_t i = 0; i < program->captures_count; i++) m->shared_as[i] = first_like(program, i);
     for (uint32_t pass = 0; pass < 2; pass++) {
         for (uint32_t i = 0; i < program->captures_count; i++) {
             struct way *way = &m->ways[program->captures[i].step];
             if (is_shared(program, i) != (pass == 0)) continue;
             way->captures = mem_realloc_array(way->captures, way->captures_count + 1, sizeof *way->captures);
-            way->captures[way->captures_count++] = i;
+            way->captures[way->captures_count++] = (struct way_capture){ .index = i, .shared = first_like(program, i) };
             way->shared_count += pass == 0;
         }
     }
@@ -121,12 +130,13 @@ struct match *match_create(const struct program_match *program)
     m->events = mem_zalloc_array(program->steps_count, sizeof *m->events);
     m->blank = mem_zalloc_array(program->captures_count + 1, sizeof *m->blank);
     m->shared = mem_zalloc_array(program->captures_count + 1, sizeof *m->shared);
-    m->shared_as = mem_zalloc_array(program->captures_count + 1, sizeof *m->shared_as);
     m->given = mem_zalloc_array(program->captures_count + 1, sizeof *m->given);
     find_captures(m);
     find_ways(m);
     find_length(m);
     m->matches_once = program->groups_count > 1 || !program_loop_is_open(program->steps[program->steps_count - 1].loop);
+    const struct program_condition *first = &program->steps[0].condition;
+    m->begins_plainly = program->groups_count == 1 && !program_loop_is_open(program->steps[0].loop) && first->comparisons_count == 0 && first->rest.count == 0;
     m->wakes = mem_zalloc_array(program->inputs_count, sizeof *m->wakes);
     for (uint32_t i = 0; i < program->steps_count; i++)
         m->wakes[program->steps[i].input] |= i > 0 || program_loop_is_open(program->steps[i].loop) || program->groups_count > 1;
@@ -143,7 +153,6 @@ void match_free(struct match *m)
     free(m->wakes);
     free(m->blank);
     free(m->shared);
-    free(m->shared_as);
     free(m->given);
     free(m->slots);
     free(m);

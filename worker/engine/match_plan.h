@@ -10,8 +10,11 @@ struct way {                  /* of a run, by its last step */
     int64_t since_first, since_last;          /* ms that it can live; or STORE_NEVER */
     uint32_t required;        /* the next step of its group that is required; or where the group ends */
     uint32_t bound;           /* the capture that the next step compares first; or PROGRAM_NONE */
-    uint32_t *captures;       /* what is kept of the step's event, the shared ones first */
+    struct way_capture { uint32_t index, shared; } *captures;      /* what is kept of the step's event, those that are in match.shared first */
     uint32_t captures_count, shared_count;
+    uint32_t group;
+    bool is_match;            /* of a single group: a run that has come so far is one at once */
+    bool shares_gate;         /* plain, and the next step asks what the one before does, of its own capture */
 };
 struct gate {                 /* what the current event means for the next step of runs that can go nowhere else */
     double low, high;         /* it may take the event if the run's bound is between these */
@@ -23,14 +26,14 @@ struct match {                /* made at load */
     const struct program_match *program;
     struct way *ways;
     struct gate *gates;       /* by step; of the current event. Open as long as nothing is known */
-    struct held *shared;      /* by capture; of the current event */
-    uint32_t *shared_as;      /* by capture: the first that is the same of any event */
+    struct held *shared;      /* of the current event; by the first capture that is the same of any event */
     uint32_t straight;        /* a bit for each step behind which nothing can happen to a run but the next step */
     uint32_t plain;           /* ... and the next one has no code to run: its gate is made before anybody asks */
     uint32_t complete;        /* a bit for each step behind which nothing is required */
     uint32_t group_steps[PROGRAM_GROUPS_MAX + 1];           /* where each begins */
     int64_t length_ms;        /* unless it has_more: the time that every run has; or STORE_NEVER */
     bool has_more;
+    bool begins_plainly;      /* only with the first step, which asks of the event alone, and which no run asks for */
     bool keeps_loops;         /* with all their events */
     bool matches_once;        /* else a last loop lives on after its match, to give one with each further event */
     bool *wakes;              /* by input: an event that comes by it can go into a run, or end one */

@@ -151,7 +151,7 @@ void pipeline_inject(struct pipeline *pipeline, struct text event_type, struct b
                      struct pipeline_result *result);
 /* ---- time: windows, absences and the like give results when the clock reaches them, without an input ---- */
 /* When something is due next, in ms of `now_ms`; INT64_MAX: nothing is, or it depends on times that stand in the events.
- * One that is behind has something to do at once. */
+ * One that is behind has something to do at once. Spare memory is due, too: it is given back in time. */
 int64_t pipeline_due_ms(const struct pipeline *pipeline);
 bool pipeline_is_behind(const struct pipeline *pipeline);
 /* The clock reaches now_ms: what is due by then happens, in order of time, each thing at its own. Every input does the same first. */

@@ -1,7 +1,5 @@
 #include "worker/engine/pool.h"
 
-#include <stdbool.h>
-
 #include "common/base/mem.h"
 
 #define FREE_BYTES_MIN (1u << 20)        /* the windows of some thousand devices end together, and begin again */
@@ -35,16 +33,26 @@ size_t pool_room(size_t size_bytes)
     return index < POOL_SIZES ? room_at(index) : size_bytes;
 }
 
+__attribute__((noinline)) static void *ask_system(struct pool *pool, size_t size_bytes)
+{
+    size_t again = size_bytes < pool->given_bytes ? size_bytes : pool->given_bytes;
+    pool->given_bytes -= again;
+    pool->spare_bytes += again;
+    pool->least_free_bytes = 0;
+    return mem_alloc(size_bytes);
+}
 void *pool_alloc(struct pool *pool, size_t size_bytes)
 {
     size_t index = index_of(size_bytes), size = pool_room(size_bytes);
     void **first = index < POOL_SIZES ? &pool->free[index] : NULL;
     pool->used_bytes += size;
     if (pool->used_bytes > pool->most_bytes) pool->most_bytes = pool->used_bytes;
-    if (first == NULL || *first == NULL) return mem_alloc(size);
+    if (first == NULL) return mem_alloc(size);
+    if (*first == NULL) return ask_system(pool, size);
     void *piece = *first;
     *first = *(void **)piece;
     pool->free_bytes -= size;
+    if (pool->free_bytes < pool->least_free_bytes) pool->least_free_bytes = pool->free_bytes;
     return piece;
 }
 
@@ -54,6 +62,7 @@ static void give_back_one(struct pool *pool, size_t index)
     if (piece == NULL) return;
     pool->free[index] = *(void **)piece;
     pool->free_bytes -= room_at(index);
+    pool->given_bytes += room_at(index);
     free(piece);
 }
 static void give_back_all(struct pool *pool)
@@ -65,8 +74,8 @@ static void give_back_all(struct pool *pool)
  * and each piece holds its page: so most pages are free only when the last pieces go, and a fall is followed to its end. */
 static bool has_fallen(const struct pool *pool)
 {
-    bool is_far = pool->used_bytes <= pool->most_bytes / 2 && pool->most_bytes - pool->used_bytes >= FALLEN_BYTES_MIN;
-    return is_far || pool->used_bytes < pool->trimmed_bytes / 4;
+    size_t wanted = pool->used_bytes + pool->spare_bytes;
+    return (wanted <= pool->most_bytes / 2 && pool->most_bytes - wanted >= FALLEN_BYTES_MIN) || wanted < pool->trimmed_bytes / 4;
 }
 __attribute__((noinline)) static void trim(struct pool *pool)
 {
@@ -75,7 +84,8 @@ __attribute__((noinline)) static void trim(struct pool *pool)
     pool->most_bytes = pool->used_bytes;
     pool->trimmed_bytes = pool->used_bytes < FALLING_BYTES_MIN ? 0 : pool->used_bytes;
 }
-static bool has_too_much(const struct pool *pool) { return pool->free_bytes > FREE_BYTES_MIN + pool->used_bytes / FREE_PART; }
+static size_t usual_free_bytes(const struct pool *pool) { return FREE_BYTES_MIN + pool->used_bytes / FREE_PART; }
+static bool has_too_much(const struct pool *pool) { return pool->free_bytes > usual_free_bytes(pool) + pool->spare_bytes; }
 static void keep(struct pool *pool, void *piece, size_t index)
 {
     *(void **)piece = pool->free[index];
@@ -94,6 +104,16 @@ void pool_free(struct pool *pool, void *piece, size_t size_bytes)
     if (index < POOL_SIZES) keep(pool, piece, index);
     else free(piece);
     if (has_fallen(pool)) trim(pool);
+}
+
+bool pool_has_spare(const struct pool *pool) { return pool->spare_bytes > 0 && pool->free_bytes > usual_free_bytes(pool); }
+void pool_review(struct pool *pool)
+{
+    if (pool_has_spare(pool) && pool->least_free_bytes > usual_free_bytes(pool)) {
+        pool->spare_bytes = 0;
+        trim(pool);
+    }
+    pool->least_free_bytes = pool->free_bytes;
 }
 
 void pool_close(struct pool *pool)

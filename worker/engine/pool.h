@@ -1,7 +1,9 @@
 /* Memory of what operators remember: pieces of a few sizes, used again without asking the system; what is free beyond a part of what is in use is
- * given back. */
+ * given back. Where windows of many devices end together and begin again, what was given back is soon asked for again: so much stays then, for as long as
+ * it is used from one pool_review to the next. */
 #pragma once
 
+#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -15,10 +17,15 @@ struct pool {                            /* zeroed is empty */
     size_t held_bytes;                   /* the same without spare room, each copy counted: equal for equal states, so they reach a limit together */
     size_t most_bytes;                   /* of these, since the system got back what was free */
     size_t trimmed_bytes;                /* in use then; 0: hardly any */
+    size_t given_bytes;                  /* back, and not asked for again */
+    size_t spare_bytes;                  /* were: so many more may be free */
+    size_t least_free_bytes;             /* since the last review */
 };
 /* What a piece of that size has room for. */
 size_t pool_room(size_t size_bytes);
 /* Not zeroed. */
 void *pool_alloc(struct pool *pool, size_t size_bytes);
 void pool_free(struct pool *pool, void *piece, size_t size_bytes);             /* with the size that was asked for; NULL allowed */
+bool pool_has_spare(const struct pool *pool);                                  /* a review may give it back */
+void pool_review(struct pool *pool);     /* if some of it was not used since the last one */
 void pool_close(struct pool *pool);      /* everything was given back */

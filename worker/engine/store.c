@@ -14,7 +14,7 @@ static bool is_before(const struct store_entry *a, const struct store_entry *b)
 {
     return a->first != b->first ? a->first < b->first : a->second < b->second;
 }
-static void heap_push(struct store_heap *heap, struct store_entry entry)
+__attribute__((noinline)) static void heap_push(struct store_heap *heap, struct store_entry entry)
 {
     if (heap->count == heap->capacity) {
         heap->capacity = heap->capacity == 0 ? 4 : heap->capacity * 2;
@@ -24,7 +24,7 @@ static void heap_push(struct store_heap *heap, struct store_entry entry)
     for (; at > 0 && is_before(&entry, &heap->items[(at - 1) / 2]); at = (at - 1) / 2) heap->items[at] = heap->items[(at - 1) / 2];
     heap->items[at] = entry;
 }
-static void heap_pop(struct store_heap *heap)
+__attribute__((noinline)) static void heap_pop(struct store_heap *heap)
 {
     struct store_entry last = heap->items[--heap->count];
     uint32_t at = 0;
@@ -54,22 +54,16 @@ static size_t cell_size(const struct store *store, uint32_t key_bytes)
 {
     return sizeof(struct cell) + store->key_at + key_bytes;
 }
-/* What is behind them: they are left as they are. */
-static void clear_values(struct store *store, struct held *values, uint32_t count)
-{
-    for (uint32_t i = 0; i < count; i++)
-        if (values[i].form != HELD_PLAIN) held_release(&store->pool, &values[i]);
-}
 static void clear_rows(struct store *store, const struct cell *cell, uint32_t count)
 {
-    for (uint32_t i = 0; i < count && store->form.row.values > 0; i++) clear_values(store, cell_row(store, cell, i), store->form.row.values);
+    for (uint32_t i = 0; i < count && store->form.row.values > 0; i++) held_release_all(&store->pool, cell_row(store, cell, i), store->form.row.values);
 }
 static void cell_free(struct store *store, struct cell *cell)
 {
     store->pool.held_bytes -= cell_size(store, cell->key_length + cell->key_more) + cell->rows_count * store->row_bytes;
     clear_rows(store, cell, cell->rows_count);
     if (store->row_bytes > 0) pool_free(&store->pool, cell_rows(store, cell)->data, cell_rows(store, cell)->capacity * store->row_bytes);
-    clear_values(store, cell->head, store->form.head.values);
+    held_release_all(&store->pool, cell->head, store->form.head.values);
     pool_free(&store->pool, cell, cell_size(store, cell->key_length + cell->key_more));
 }
 /* Of a store without cells. */
@@ -99,11 +93,11 @@ void store_free(struct store *store)
 }
 
 /* ---- the table: linear probing, and no traces of what was removed -------------------------------------------------------- */
-static inline uint32_t slot_of(const struct store *store, struct key key, uint32_t hash)
+__attribute__((always_inline)) static inline uint32_t slot_of(const struct store *store, struct key key, uint32_t hash)
 {
     uint32_t mask = store->slots_count - 1, slot = hash & mask;
     for (; store->slots[slot].cell != NULL; slot = (slot + 1) & mask)
-        if (store->slots[slot].hash == hash && key_equal(cell_key(store, store->slots[slot].cell), key)) break;
+        if (store->slots[slot].hash == hash && key_equal(key, cell_key(store, store->slots[slot].cell))) break;
     return slot;
 }
 static void table_resize(struct store *store, uint32_t slots_count)
@@ -140,7 +134,7 @@ static void push_age(struct store *store, uint32_t at, const struct cell *cell)
 {
     heap_push(&store->ages, (struct store_entry){ .first = (int64_t)(cell == NULL ? store->turn + 1 : cell->used), .at = at });
 }
-static void evict(struct store *store)
+__attribute__((noinline)) static void evict(struct store *store)
 {
     for (uint32_t i = 0; store->ages.count < store->cells_used; i++) push_age(store, i, store->cells[i]);
     for (;;) {
@@ -165,18 +159,18 @@ static uint32_t take_place(struct store *store)
     }
     return store->cells_used++;
 }
-static struct cell *find(struct store *store, struct key key, uint32_t hash)
+__attribute__((always_inline)) static inline struct cell *find(struct store *store, struct key key)
 {
     if (store->count == 0) return NULL;
-    uint32_t slot = slot_of(store, key, hash);
-    if (store->slots[slot].cell == NULL) return NULL;
-    struct cell *cell = store->slots[slot].cell;
-    cell->used = ++store->turn;
+    struct cell *cell = store->slots[slot_of(store, key, (uint32_t)key_hash(key, store->seed))].cell;
+    if (cell != NULL) cell->used = ++store->turn;
     return cell;
 }
+__attribute__((noinline)) static struct cell *find_any(struct store *store, struct key key) { return find(store, key); }
+/* Twice, so that what is compiled for numbers has no loop over bytes and no call. */
 struct cell *store_find(struct store *store, struct key key)
 {
-    return find(store, key, (uint32_t)key_hash(key, store->seed));
+    return key.length == KEY_NUMBER_BYTES ? find(store, (struct key){ .data = key.data, .length = KEY_NUMBER_BYTES }) : find_any(store, key);
 }
 uint32_t store_fetch_slot(const struct store *store, struct key key)
 {
@@ -212,15 +206,17 @@ static struct cell *add(struct store *store, struct key key, uint32_t hash)
     if (store->ages.count > 0 && store->ages.count < store->cells_used) push_age(store, cell->at, cell);
     return cell;
 }
-struct cell *store_make(struct store *store, struct key key)
+__attribute__((noinline)) static struct cell *make(struct store *store, struct key key)
 {
-    uint32_t hash = (uint32_t)key_hash(key, store->seed);
-    struct cell *cell = find(store, key, hash);
-    if (cell != NULL) return cell;
     if (store->count == store->form.cells_max) evict(store);
     bool is_full = store->count >= store->slots_count / 4 * 3;
     if (is_full) table_resize(store, store->slots_count == 0 ? SLOTS_MIN : store->slots_count * 2);
-    return add(store, key, hash);
+    return add(store, key, (uint32_t)key_hash(key, store->seed));
+}
+struct cell *store_make(struct store *store, struct key key)
+{
+    struct cell *cell = store_find(store, key);
+    return cell != NULL ? cell : make(store, key);
 }
 /* As if there had never been a cell: so are the bytes that it writes. */
 static void begin_anew(struct store *store)
@@ -252,22 +248,29 @@ static void rows_move(const struct store *store, const struct cell_rows *to, uin
     memmove(to->data + to_place * step, from->data + place * step, count * step);
     if (apart > 0) memmove(to->data + to->capacity * step + to_place * apart, from->data + from->capacity * step + place * apart, count * apart);
 }
-static void rows_resize(struct store *store, struct cell *cell, uint32_t capacity)
+__attribute__((noinline)) static void rows_resize(struct store *store, struct cell *cell, uint32_t capacity)
 {
     struct cell_rows *rows = cell_rows(store, cell), old = *rows;
     *rows = (struct cell_rows){ .data = pool_alloc(&store->pool, capacity * store->row_bytes), .capacity = capacity };
     rows_move(store, rows, 0, &old, old.first, cell->rows_count);
     pool_free(&store->pool, old.data, old.capacity * store->row_bytes);
 }
-struct held *cell_push(struct store *store, struct cell *cell)
+/* The rows have reached the end of their memory. On their way through it they use all of it, so half is free at most: it has to fit into a cache. */
+__attribute__((noinline)) static void rows_make_room(struct store *store, struct cell *cell)
 {
     struct cell_rows *rows = cell_rows(store, cell);
-    if (rows->first + cell->rows_count == rows->capacity) {
-        bool has_room = rows->first > rows->capacity / 4;          /* in front: at most three rows are moved for each that went */
-        if (has_room) rows_move(store, rows, 0, rows, rows->first, cell->rows_count);
-        if (has_room) rows->first = 0;
-        else rows_resize(store, cell, rows->capacity == 0 ? 2 : rows->capacity * 2);
+    uint32_t wanted = cell->rows_count + cell->rows_count / 2 + 2;            /* at most two rows are moved for each that comes */
+    if (wanted > rows->capacity || wanted < rows->capacity - rows->capacity / 4) {
+        rows_resize(store, cell, wanted);
+        return;
     }
+    rows_move(store, rows, 0, rows, rows->first, cell->rows_count);
+    rows->first = 0;
+}
+struct held *cell_push(struct store *store, struct cell *cell)
+{
+    const struct cell_rows *rows = cell_rows(store, cell);
+    if (rows->first + cell->rows_count == rows->capacity) rows_make_room(store, cell);
     struct held *row = cell_row(store, cell, cell->rows_count);
     memset(row, 0, store->row_step);
     if (store->form.is_row_apart) memset(cell_row_bytes(store, cell, cell->rows_count), 0, store->form.row.bytes);
@@ -293,7 +296,7 @@ void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_
     while (first == 0 && oldest < end && is_gone(cell_row_bytes(store, cell, oldest))) oldest++;
     uint32_t kept = first += oldest;
     for (uint32_t i = first; i < end; i++) {
-        if (is_gone(cell_row_bytes(store, cell, i))) clear_values(store, cell_row(store, cell, i), store->form.row.values);
+        if (is_gone(cell_row_bytes(store, cell, i))) held_release_all(&store->pool, cell_row(store, cell, i), store->form.row.values);
         else if (kept++ < i) rows_move(store, rows, rows->first + kept - 1, rows, rows->first + i, 1);
     }
     if (kept < end) rows_move(store, rows, rows->first + kept, rows, rows->first + end, cell->rows_count - end);
@@ -310,7 +313,7 @@ static bool is_current(const struct store *store, const struct store_entry *entr
     const struct cell *cell = store->cells[entry->at];
     return cell != NULL && cell->ticket == entry->ticket;
 }
-static void row_make_room(struct store_timers *t)
+__attribute__((noinline)) static void row_make_room(struct store_timers *t)
 {
     uint32_t count = t->end - t->first;
     if (t->first > 0) memmove(t->row, t->row + t->first, count * sizeof *t->row);
@@ -341,7 +344,7 @@ static void timers_pop(struct store_timers *t, const struct store_entry *first)
     if (first == t->heap.items) heap_pop(&t->heap);
     else t->first++;
 }
-static void forget_old_timers(struct store *store)
+__attribute__((noinline)) static void forget_old_timers(struct store *store)
 {
     struct store_timers old = store->timers;
     store->timers = (struct store_timers){ 0 };
@@ -366,19 +369,27 @@ void cell_set_due(struct store *store, struct cell *cell, int64_t due_ms)
     cell->due_ms = due_ms;
     if (!is_later && due_ms != STORE_NEVER) enqueue(store, cell);
 }
-/* The first entry that is its cell's and comes at the right time. */
-static const struct store_entry *next_timer(struct store *store)
+static bool is_on_time(const struct store *store, const struct store_entry *entry)
+{
+    return is_current(store, entry) && store->cells[entry->at]->due_ms == entry->first && store->cells[entry->at]->born == entry->second;
+}
+__attribute__((noinline)) static const struct store_entry *search_timer(struct store *store)
 {
     const struct store_entry *first;
-    while ((first = timers_first(&store->timers)) != NULL) {
+    while ((first = timers_first(&store->timers)) != NULL && !is_on_time(store, first)) {
         struct cell *cell = is_current(store, first) ? store->cells[first->at] : NULL;
-        if (cell != NULL && cell->due_ms == first->first && cell->born == first->second) return first;
         timers_pop(&store->timers, first);
         if (cell == NULL) continue;
         cell->ticket = NOT_QUEUED;
         if (cell->due_ms != STORE_NEVER) enqueue(store, cell);
     }
-    return NULL;
+    return first;
+}
+/* The first entry that is its cell's and comes at the right time; mostly the first of all. */
+static inline const struct store_entry *next_timer(struct store *store)
+{
+    const struct store_entry *first = timers_first(&store->timers);
+    return first == NULL || is_on_time(store, first) ? first : search_timer(store);
 }
 int64_t store_due_ms(struct store *store)
 {

@@ -285,13 +285,12 @@ void stream_change(struct pipeline *p, uint32_t stream)
     stream_forget_values(p);
 }
 
-static void pass_on(struct pipeline *p, const struct program_stream *stream, const struct event *event)
+__attribute__((noinline)) static void pass_on(struct pipeline *p, const struct program_stream *stream, const struct event *event)
 {
     struct work *work = &p->vm.work;
     struct work_mark floor = work->floor;
     work->floor = work_mark(work);
-    for (uint32_t i = 0; i < stream->consumers_count; i++) {
-        const struct program_feed *feed = &stream->consumers[i];
+    for (const struct program_feed *feed = stream->consumers, *end = feed + stream->consumers_count; feed < end; feed++) {
         const struct program_input *input = &p->program->streams[feed->stream].inputs[feed->input];
         stream_begin(p, feed->stream);
         p->input = feed->input;
@@ -327,27 +326,38 @@ void stage_settle(struct pipeline *p, struct stage *stage)
         stage->class->due(p, stage, cell, due_ms);
 }
 
-static bool stage_take(struct pipeline *p, struct stage *stage, const struct event *event)
+__attribute__((noinline)) static void settle_before(struct pipeline *p, struct stage *stage)       /* an event, which stays what it is */
 {
     struct key key = p->key;
     uint32_t input = p->input;
-    if (store_may_be_due(&stage->store, p->vm.now_ms)) stage_settle(p, stage);
+    stage_settle(p, stage);
     p->key = key;
     p->input = input;
-    bool is_row = stage->op->kind == OPERATOR_LOOKUP && program_brings_rows(&p->program->streams[stage->stream], input);
+}
+
+__attribute__((always_inline)) static inline bool stage_take(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    if (store_may_be_due(&stage->store, p->vm.now_ms)) settle_before(p, stage);
+    bool is_row = stage->op->kind == OPERATOR_LOOKUP && program_brings_rows(&p->program->streams[stage->stream], p->input);
     count(&stage->events_in, !is_row);                      /* of its table: they never go on */
     uint64_t events_out = stage->events_out;
     bool was_kept = p->is_kept;
     p->is_kept = false;
     bool is_passed = stage->class->take(p, stage, event);
-    if (!is_passed && p->options.on_reason != NULL) reason_of_stage(p, stage, events_out);
+    if (p->options.on_reason != NULL && !is_passed) reason_of_stage(p, stage, events_out);
     p->is_kept |= was_kept;
     if (stage->store.pool.held_bytes > stage->store.form.bytes_max) store_keep_within(&stage->store);
-    count(&stage->events_out, is_passed);
+    if (is_passed) count(&stage->events_out, 1);
     return is_passed;
 }
 
-void stream_run(struct pipeline *p, uint32_t index, uint32_t first, const struct event *event)
+static inline void run_end(struct pipeline *p, const struct program_stream *stream, const struct event *event)
+{
+    if (stream->is_terminal) run_terminal(p, event);
+    if (stream->consumers_count > 0) pass_on(p, stream, event);
+}
+
+__attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t index, uint32_t first, const struct event *event)
 {
     const struct program_stream *stream = &p->program->streams[index];
     struct stage *stages = p->stages[index];
@@ -386,6 +396,13 @@ void stream_run(struct pipeline *p, uint32_t index, uint32_t first, const struct
         case OPERATOR_TIMER: case OPERATOR_COUNT: UNREACHABLE();             /* events begin behind a timer */
         }
     }
-    if (stream->is_terminal) run_terminal(p, event);
-    if (stream->consumers_count > 0) pass_on(p, stream, event);
+    run_end(p, stream, event);
+}
+
+/* Often there is no operator left: a stream names a source, or ends with a window. */
+void stream_run(struct pipeline *p, uint32_t index, uint32_t first, const struct event *event)
+{
+    const struct program_stream *stream = &p->program->streams[index];
+    if (first < stream->operators_count) run_operators(p, index, first, event);
+    else run_end(p, stream, event);
 }

@@ -114,6 +114,7 @@ struct pipeline {
     struct known_lookup { uint64_t id; const struct program_lookup *lookup; } *lookups;        /* kept events know them by these */
     uint32_t lookups_count;
     int64_t due_ms;                           /* nothing is due before */
+    int64_t review_ms;                        /* of spare memory, by the time of arrival; no part of the state */
     int64_t reached_ms;                       /* where the clock goes that advances */
     struct event_time *event_time;            /* NULL: the time of an event is that of its arrival */
     struct key key;                           /* of the current event where it is; length 0: there is none */
@@ -211,8 +212,6 @@ static inline bool state_is_past(const struct pipeline *p, int64_t ms) { return 
 /* Finds out which sources take messages on this topic; false: none does. */
 bool input_match(struct pipeline *p, uint32_t route, struct text topic);
 void input_reject(struct pipeline *p, uint32_t reason, struct text payload, struct pipeline_result *result);
-/* The event that was read last goes to its streams. */
-void input_run(struct pipeline *p, const struct arrival *arrival, int64_t time_ms, struct pipeline_result *result);
 /* An event that came earlier, once more; it cannot if it was never an event. */
 bool input_can_run_again(struct pipeline *p, const struct arrival *arrival);
 void input_run_again(struct pipeline *p, uint32_t route, struct text topic, const struct arrival *arrival, int64_t time_ms);
@@ -232,9 +231,12 @@ static inline void turn_end(struct pipeline *p)
     p->vm.event = NULL;
     if (p->vm.work.bytes_used > WORK_KEPT_BYTES) work_batch_end(&p->vm.work);
 }
+#define PIPELINE_CACHE_STEP 4u           /* pipeline.cache has so many more than there are paths */
 static inline void stream_forget_values(struct pipeline *p)            /* of the current input */
 {
-    for (struct value *v = p->cache, *end = v + p->program->paths_count; v != end; v++) v->kind = VALUE_UNSET;
+    struct value *v = p->cache, *end = v + p->program->paths_count;
+    do v[0].kind = v[1].kind = v[2].kind = v[3].kind = VALUE_UNSET;
+    while ((v += PIPELINE_CACHE_STEP) < end);
 }
 /* Runs `event` through the chain of program->streams[stream], from operator `first` on, and on to its consumers. */
 void stream_run(struct pipeline *p, uint32_t stream, uint32_t first, const struct event *event);
@@ -254,8 +256,8 @@ void event_time_open(struct pipeline *p);
 void event_time_close(struct pipeline *p);
 /* Another replica takes the event that was read last: the clock is that of the program. */
 void event_time_see(struct pipeline *p, const struct program_from *from);
-/* The event that was read last runs now, waits, is late, or has no good time. */
-void event_time_take(struct pipeline *p, struct source *source, const struct arrival *arrival, struct pipeline_result *result);
+/* True: the event that was read last has to run now, the clock shows its time. Else it waits, is late, or has no good time. */
+MUST_CHECK bool event_time_take(struct pipeline *p, struct source *source, const struct arrival *arrival, struct pipeline_result *result);
 
 /* ---- streams.c ---- */
 /* Fires what is due at the stage. */

@@ -3,6 +3,8 @@
 
 #include <stdlib.h>
 
+#define REVIEW_MS 60000                  /* memory that was kept for partitions to come is given back if they did not for so long */
+
 /* ---- the clock ---- */
 /* What begins with the clock is due before everything else. */
 static bool has_to_begin(const struct stage *stage) { return stage->class->begin != NULL && stage->store.count == 0; }
@@ -46,6 +48,8 @@ int64_t pipeline_due_ms(const struct pipeline *p)
 {
     int64_t due_ms = pipeline_is_behind(p) ? 0 : STORE_NEVER;
     if (p->event_time == NULL) (void)next_due(p, &due_ms);
+    for (uint32_t i = 0; i < p->keepers_count && p->review_ms < due_ms; i++)
+        if (pool_has_spare(&p->keepers[i]->store.pool)) due_ms = p->review_ms;
     return due_ms;
 }
 
@@ -77,8 +81,15 @@ void clock_advance(struct pipeline *p, int64_t to_ms)
     if (p->event_time != NULL) p->event_time->is_behind = !is_there;
 }
 
+static void review_memory(struct pipeline *p, int64_t now_ms)
+{
+    for (uint32_t i = 0; i < p->keepers_count; i++) pool_review(&p->keepers[i]->store.pool);
+    p->review_ms = now_ms + REVIEW_MS;
+}
+
 void pipeline_advance(struct pipeline *p, uint64_t now_ms)
 {
+    if ((int64_t)now_ms >= p->review_ms) review_memory(p, (int64_t)now_ms);
     if (p->event_time == NULL) clock_advance(p, (int64_t)now_ms);
     else if (pipeline_is_behind(p)) clock_advance(p, p->event_time->target_ms);
 }

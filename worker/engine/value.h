@@ -69,13 +69,16 @@ static inline struct value value_timestamp(int64_t ms)      /* beyond the years 
 {
     return ms < CLOCK_MS_MIN || ms > CLOCK_MS_MAX ? value_null() : (struct value){ .kind = VALUE_TIMESTAMP, .integer = ms };
 }
-/* What a number of validated JSON means; beyond the largest float: null. */
+static inline struct value value_of_parsed(struct number number)             /* beyond the largest float: null */
+{
+    if (number.kind == NUMBER_OVERFLOW) return value_null();
+    return (struct value){ .kind = number.kind == NUMBER_INT ? VALUE_INT : VALUE_FLOAT, .integer = number.i };
+}
+/* What a number of validated JSON means. */
 static inline struct value value_of_number(struct text source)
 {
     struct number_short simple;
-    struct number number = number_read_short(source, &simple) ? number_of_short(&simple) : number_parse(source);
-    if (number.kind == NUMBER_OVERFLOW) return value_null();
-    return (struct value){ .kind = number.kind == NUMBER_INT ? VALUE_INT : VALUE_FLOAT, .integer = number.i };
+    return value_of_parsed(number_read_short(source, &simple) ? number_of_short(&simple) : number_parse(source));
 }
 /* Borrows the text. */
 static inline struct value value_string(struct text text)

@@ -237,17 +237,14 @@ static void pass_result(struct pipeline *p, struct stage *stage, struct key key)
 static void pass_aggregates(struct pipeline *p, struct stage *stage, struct cell *cell, struct key key)
 {
     const struct window *w = stage->own;
-    struct pool *pool = &stage->store.pool;
-    struct held *record = record_of(w, cell), *all = NULL;
+    const struct held *record = record_of(w, cell);
     struct aggregate_rows rows;
+    bool has_front = w->is_sliding && head_of(stage, cell)->front > 0;
     if (!load_values(p, stage, cell, &rows)) return;
-    if (w->is_sliding && head_of(stage, cell)->front > 0) {
-        all = aggregates_merged(w->aggregates, pool, pane(stage, cell, 0), &p->vm.work, record);
-        if (all == NULL) return;
-    }
-    aggregates_results(w->aggregates, all != NULL ? all : record, &p->vm.work, rows, w->given + 1);
+    if (has_front) record = aggregates_merged(w->aggregates, &stage->store.pool, pane(stage, cell, 0), &p->vm.work, record);
+    aggregates_results(w->aggregates, record, &p->vm.work, rows, w->given + 1);
     pass_result(p, stage, key);
-    if (all != NULL) aggregates_clear(w->aggregates, pool, all);
+    if (has_front) aggregates_release_merged(w->aggregates, &stage->store.pool);
 }
 
 /* ---- groups ---- */
@@ -422,6 +419,7 @@ static bool window_take(struct pipeline *p, struct stage *stage, const struct ev
     struct cell *cell = store_make(&stage->store, p->key);
     int64_t now_ms = p->vm.now_ms;
     p->is_kept = true;
+    if (cell->rows_count > 0) store_fetch(last_row(stage, cell));
     if (w->has_head) {
         head_of(stage, cell)->last_ms = now_ms;
         head_of(stage, cell)->seen++;

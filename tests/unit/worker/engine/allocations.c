@@ -7,11 +7,16 @@
 #include "tests/unit/test.h"
 #include "worker/engine/pipeline.h"
 
-#if defined(__SANITIZE_ADDRESS__)
-#define CAN_COUNT false                                     /* the sanitizer's own allocator is in the way */
-#else
-#define CAN_COUNT true
 static uint64_t allocations;
+
+#if defined(__SANITIZE_ADDRESS__)
+void __sanitizer_malloc_hook(const volatile void *memory, size_t size);
+void __sanitizer_malloc_hook(const volatile void *memory, size_t size)
+{
+    (void)memory, (void)size;
+    allocations++;
+}
+#else
 void *__libc_malloc(size_t size);
 void *__libc_calloc(size_t count, size_t size);
 void *__libc_realloc(void *old, size_t size);
@@ -32,15 +37,6 @@ void *realloc(void *old, size_t size)
     return __libc_realloc(old, size);
 }
 #endif
-
-static uint64_t allocations_so_far(void)
-{
-#if defined(__SANITIZE_ADDRESS__)
-    return 0;
-#else
-    return allocations;
-#endif
-}
 
 static void on_output(void *self, const struct pipeline_output *output)
 {
@@ -75,10 +71,10 @@ static void check_streams(struct text streams)
     CHECK_INT(vpl_compile(&program, streams, &options, &why), 0);
     CHECK_INT(pipeline_create(&pipeline, program, &pipeline_options, &why), 0);
     run(pipeline, 4096);
-    uint64_t before = allocations_so_far();
+    uint64_t before = allocations;
     run(pipeline, 20000);
-    uint64_t count = allocations_so_far() - before;
-    CHECK(outputs > 5000 && (before > 0 || !CAN_COUNT));
+    uint64_t count = allocations - before;
+    CHECK(outputs > 5000 && before > 0);
     CHECK_INT(count, 0);
     pipeline_free(pipeline);
     program_free(program);
@@ -145,7 +141,7 @@ static void run_rounds(struct pipeline *pipeline, unsigned first, unsigned end, 
     }
 }
 
-/* Tables grow and shrink with the number of partitions, and the arena with many results at once: a few allocations remain for each end of windows. */
+/* Tables grow and shrink with the number of partitions: a few allocations remain for each end of windows. */
 static void check_remembering(const char *stream, unsigned devices, bool has_event_time)
 {
     struct text_builder source = { 0 };
@@ -159,9 +155,9 @@ static void check_remembering(const char *stream, unsigned devices, bool has_eve
     CHECK_INT(vpl_compile(&program, text_builder_view(&source), &(struct vpl_options){ .mode = VPL_SIMULATE }, &why), 0);
     CHECK_INT(pipeline_create(&pipeline, program, &(struct pipeline_options){ .on_output = on_output, .self = &outputs }, &why), 0);
     run_rounds(pipeline, 0, 6, devices);
-    uint64_t before = allocations_so_far();
+    uint64_t before = allocations;
     run_rounds(pipeline, 6, 7, devices);
-    uint64_t count = allocations_so_far() - before;
+    uint64_t count = allocations - before;
     if (outputs == 0 || count > ALLOCATIONS_MAX) printf("%s, %u devices: %u allocations, %u outputs\n", stream, devices, (unsigned)count, (unsigned)outputs);
     CHECK(outputs > 0 && count <= ALLOCATIONS_MAX);
     pipeline_free(pipeline);
@@ -190,4 +186,49 @@ TEST(operators_that_remember_allocate_nothing_per_event_once_they_are_warm)
         check_remembering(streams[i], 10, i % 2 == 0);
         check_remembering(streams[i], 500, i % 2 == 1);
     }
+}
+
+/* ---- so many that their windows take several MiB ---- */
+#define DEVICES 20000u
+
+static void run_windows(struct pipeline *pipeline, unsigned first, unsigned end)
+{
+    for (unsigned i = first * DEVICES; i < end * DEVICES; i++) {
+        char event[96];
+        struct pipeline_result result;
+        int length = snprintf(event, sizeof event, "{\"k\":%u,\"v\":1.5,\"ts\":%u}", i % DEVICES, i / DEVICES * 10000);
+        pipeline_input(pipeline, 0, TEXT("in"), bytes_of(event, (size_t)length), i / DEVICES * 10000, &result);
+        pipeline_batch_end(pipeline);
+    }
+}
+
+TEST(windows_that_end_together_and_begin_again_keep_their_memory_until_nobody_comes_any_more)
+{
+    struct diag_list why = { 0 };
+    struct program *program = NULL;
+    struct pipeline *pipeline = NULL;
+    struct pipeline_result result;
+    uint64_t outputs = 0;
+    CHECK_INT(vpl_compile(&program, TEXT("connector Mq = mqtt(host: \"localhost\")\n"
+                                         "stream S = A.from(Mq, topic: \"in\", time: ts).partition_by(k).window(10s).aggregate(a: avg(v), m: max(v))"),
+                          &(struct vpl_options){ .mode = VPL_SIMULATE }, &why), 0);
+    CHECK_INT(pipeline_create(&pipeline, program, &(struct pipeline_options){ .on_output = on_output, .self = &outputs }, &why), 0);
+    run_windows(pipeline, 0, 3);
+    uint64_t before = allocations;
+    run_windows(pipeline, 3, 4);
+    CHECK(allocations - before <= ALLOCATIONS_MAX);
+    pipeline_input(pipeline, 0, TEXT("in"), bytes_of("{\"ts\":40000}", 12), 40000, &result);
+    CHECK_INT(outputs, 4 * DEVICES);
+    unsigned reviews = 0;
+    for (int64_t now_ms = 40000, due_ms; reviews < 10 && (due_ms = pipeline_due_ms(pipeline)) != INT64_MAX; reviews++) {
+        now_ms = due_ms > now_ms ? due_ms : now_ms;
+        pipeline_advance(pipeline, (uint64_t)now_ms);
+    }
+    CHECK_INT(reviews, 2);
+    before = allocations;
+    run_windows(pipeline, 20, 21);
+    CHECK(allocations - before >= DEVICES - 1);             /* it was given back */
+    pipeline_free(pipeline);
+    program_free(program);
+    diag_list_free(&why);
 }

@@ -343,6 +343,23 @@ TEST(a_timer_that_an_update_changes_is_not_missed_but_what_stands_behind_it_is)
     rig_close(&new);
 }
 
+TEST(events_that_waited_before_an_update_without_lateness_run_each_as_itself)
+{
+    struct rig old, new;
+    struct bytes_buffer state = { 0 };
+    struct text_builder forgotten = { 0 };
+    CHECK(rig_open(&old, "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 1s).where(v > 1)"));
+    CHECK(rig_open(&new, "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\", time: ts).where(v > 1)"));
+    CHECK_STR(give(&old, 0, "in", "{\"v\":7,\"ts\":500}"), "");
+    pipeline_write_state(old.pipeline, &state);
+    CHECK_INT(pipeline_read_state(new.pipeline, bytes_buffer_view(&state), &forgotten), 0);
+    CHECK_STR(give(&new, 0, "in", "{\"ts\":600,\"v\":0}"), "terminal S {\"v\":7,\"ts\":500} {\"v\":7,\"ts\":500}\n");
+    text_builder_free(&forgotten);
+    bytes_buffer_free(&state);
+    rig_close(&old);
+    rig_close(&new);
+}
+
 /* In the state stands `to`, so far behind the first place of `from`. */
 static void check_refused(const char *program, struct bytes from, size_t behind, struct bytes to)
 {
