@@ -7,6 +7,8 @@ import resource
 import subprocess
 import time
 
+from bench import windows
+
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 OUT = ROOT / "build/bench"
 PERUN = ROOT / "build/release/perun"
@@ -153,5 +155,5 @@ def run(quick):
         rows += workload(name, count if name != "F-1K" else count // 4, rounds)
     by_name = {r["name"]: r["value"] for r in rows}
     rows.append(row("F-10.ratio_F", by_name["F-10.ns_per_event"] / by_name["F.ns_per_event"], "x", rounds, 2.5))
-    print("simulate, predicates", flush=True)
-    return rows + simulate(count, 5 if quick else 15) + predicates(5)
+    print("simulate, predicates, windows", flush=True)
+    return rows + simulate(count, 5 if quick else 15) + predicates(5) + windows.run(quick)

@@ -1,8 +1,10 @@
 """Windows, patterns and joins from file to nowhere: processor time of an event, beside Flink SQL on the same file where that can be had."""
+import bisect
 import os
 import pathlib
 import random
 import subprocess
+import time
 
 from bench.flink import peer
 
@@ -10,6 +12,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[1]
 OUT = ROOT / "build/bench"
 PERUN = ROOT / "build/release/perun"
 DEVICES = 1000
+SLICE = 20_000                       # events
 HEAD = 'connector Mq = mqtt(host: "localhost")\n'
 SOURCE = 'Reading.from(Mq, topic: "in", time: ts)'
 AGGREGATE = ".aggregate(a: avg(temperature), m: max(temperature), n: count())"
@@ -59,36 +62,51 @@ def write_events(count, devices=DEVICES):
     return path
 
 
-def cost(program, events, rounds):
-    """Processor seconds, the best of some rounds, and the most memory in bytes."""
+def slices(program, events, first, count):
+    """One run over the `count` events of a file: the processor's ns for each slice behind the `first`, and the most memory in bytes.
+    The process shares its place in the file with us, so it is watched from outside."""
     (OUT / "windows.vpl").write_text(HEAD + program + "\n")
-    command = [str(PERUN), "simulate", "-q", "--end", "drop", "-p", str(OUT / "windows.vpl"), "-e", str(events)]
-    used = []
-    for _ in range(rounds):
-        child = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    command = [str(PERUN), "simulate", "-q", "--end", "drop", "-p", str(OUT / "windows.vpl"), "-e", "-"]
+    places, times, size = [0], [0], events.stat().st_size
+    with open(events, "rb", buffering=0) as file:
+        child = subprocess.Popen(command, stdin=file, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        clock = ~child.pid << 3 | 2                        # as clock_getcpuclockid makes it
+        while places[-1] < size and os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None:
+            time.sleep(0.002)
+            place, used = file.tell(), time.clock_gettime_ns(clock)
+            if place == file.tell():                       # else we were interrupted in between
+                places.append(place)
+                times.append(used)
         _, status, usage = os.wait4(child.pid, 0)
-        child.returncode = os.waitstatus_to_exitcode(status)
-        assert child.returncode == 0, command
-        used.append(usage)
-    return min(one.ru_utime + one.ru_stime for one in used), max(one.ru_maxrss for one in used) * 1024
+    child.returncode = os.waitstatus_to_exitcode(status)
+    assert child.returncode == 0, command
+
+    def time_at(event):
+        place = size * event / count
+        i = min(bisect.bisect(places, place), len(places) - 1)
+        return times[i - 1] + (times[i] - times[i - 1]) * (place - places[i - 1]) / (places[i] - places[i - 1])
+    borders = [time_at(event) for event in range(first, count, SLICE)]
+    return [end - begin for begin, end in zip(borders, borders[1:])], usage.ru_maxrss * 1024
 
 
-def per_event(program, short, long, events, rounds):
-    """Of the events that the long file has more: what starting and ending cost cancels out."""
-    return (cost(program, long, rounds)[0] - cost(program, short, rounds)[0]) / events * 1e9
+def measure(jobs, first, count, rounds):
+    """name -> (program, file), in turns. By name: ns per event with each slice at its best, the same of the median round, and the most memory."""
+    runs = {name: [] for name in jobs}
+    for _ in range(rounds):
+        for name, (program, events) in jobs.items():
+            runs[name].append(slices(program, events, first, count))
+    events = count - first - SLICE
+    return {name: {"best": sum(map(min, zip(*(ns for ns, _ in done)))) / events, "p50": sorted(sum(ns) for ns, _ in done)[rounds // 2] / events,
+                   "bytes": max(memory for _, memory in done), "n": events} for name, done in runs.items()}
 
 
 def partitions(rounds):
     """What an event costs, and a device, when a million devices have an open window."""
     program = f"stream S = {SOURCE}.partition_by(device).window(1h){AGGREGATE}"
-    used = {}
-    for devices in (1000, 1_000_000):
-        short, long = (cost(program, write_events(count, devices), rounds) for count in (1_000_000, 3_000_000))
-        used[devices] = (long[0] - short[0]) / 2e6 * 1e9, long[1]
-    (few_ns, few_bytes), (many_ns, many_bytes) = used.values()
-    return [row("partitions_1000.ns_per_event", few_ns, "ns", 2_000_000), row("partitions_1000000.ns_per_event", many_ns, "ns", 2_000_000),
-            row("partitions_1000000.ratio", many_ns / few_ns, "x", 2_000_000, 2),
-            row("partitions_1000000.bytes_per_partition", (many_bytes - few_bytes) / 999_000, "B", 999_000, 200)]
+    few, many = measure({devices: (program, write_events(3_000_000, devices)) for devices in (1000, 1_000_000)}, 1_100_000, 3_000_000, rounds).values()
+    return [row("partitions_1000.ns_per_event", few["best"], "ns", few["n"]), row("partitions_1000000.ns_per_event", many["best"], "ns", many["n"]),
+            row("partitions_1000000.ratio", many["best"] / few["best"], "x", many["n"], 2),
+            row("partitions_1000000.bytes_per_partition", (many["bytes"] - few["bytes"]) / 999_000, "B", 999_000, 200)]
 
 
 def flink(name, short, long, events):
@@ -101,16 +119,16 @@ def flink(name, short, long, events):
 
 def run(quick):
     OUT.mkdir(parents=True, exist_ok=True)
-    few, many = (100_000, 600_000) if quick else (500_000, 3_000_000)
+    few, many = (100_000, 600_000) if quick else (700_000, 3_000_000)             # behind the first the longest window is full
     short, long = write_events(few), write_events(many)
-    rounds = 2 if quick else 5
-    plain = per_event(FILTER, short, long, many - few, rounds)
-    rows = [row("filter.ns_per_event", plain, "ns", many - few)]
-    for name, (program, gate) in WORKLOADS.items():
-        ours = per_event(program, short, long, many - few, rounds)
-        rows.append(row(f"{name}.ns_per_event", ours, "ns", many - few, gate and round(gate * max(1, plain / FILTER_NS))))
+    workloads = {"filter": (FILTER, None), **WORKLOADS}
+    ours = measure({name: (program, long) for name, (program, _) in workloads.items()}, few, many, 3 if quick else 9)
+    slower = max(1, ours["filter"]["best"] / FILTER_NS)
+    rows = []
+    for name, (_, gate) in workloads.items():
+        rows += [row(f"{name}.ns_per_event", ours[name]["best"], "ns", ours[name]["n"], gate and round(gate * slower)),
+                 row(f"{name}.ns_per_event_p50", ours[name]["p50"], "ns", ours[name]["n"])]
         theirs = flink(name, short, long, many - few)
         if theirs is not None:
-            rows.append(row(f"{name}.flink_ns_per_event", theirs, "ns", many - few))
-            rows.append(row(f"{name}.ratio_flink", theirs / ours, "x", many - few))
-    return rows if quick else rows + partitions(5)
+            rows += [row(f"{name}.flink_ns_per_event", theirs, "ns", many - few), row(f"{name}.ratio_flink", theirs / ours[name]["p50"], "x", many - few)]
+    return rows if quick else rows + partitions(7)
