@@ -421,7 +421,7 @@ static struct value collect(struct work *work, const struct value *column, uint3
     for (uint64_t i = 0; items != NULL && i < count; i++)
         if (column[i * stride].kind != VALUE_NULL) items[n++] = column[i * stride];
     uint64_t dropped = n > LIMIT_EXPRESSION_ELEMENTS_MAX ? n - LIMIT_EXPRESSION_ELEMENTS_MAX : 0;      /* the oldest, as from a full window */
-    if (dropped > 0) work_fault(work);
+    if (dropped > 0) work_fault(work, "a list has too many elements");
     return n == 0 ? value_null() : value_array(items + dropped, n - dropped);
 }
 static struct value ema(const struct value *column, uint32_t stride, uint64_t count, double n)

@@ -69,15 +69,21 @@ static void append_rejection(const struct pipeline_result *result, struct text_b
     if (result->dead_letter_topic.length > 0) text_append_format(out, "; sent to %.*s", TEXT_ARGS(result->dead_letter_topic));
 }
 
-void explanation_append_cause(const struct pipeline_result *result, struct text_builder *out)
+void explanation_append_rule(const struct pipeline_result *result, struct text_builder *out)
 {
     if (result->is_late) text_append_cstr(out, "late");
     else if (result->is_of_another) text_append_cstr(out, "another replica takes it");
     else if (result->is_waiting) text_append_cstr(out, "it waits for late events");
     else if (result->fate == PIPELINE_REJECTED) append_rejection(result, out);
-    else if (result->fate != PIPELINE_UNROUTED) return;
+    else if (result->fate != PIPELINE_UNROUTED && result->fate != PIPELINE_FAILED) return;
     else if (result->reason != NULL) text_append_cstr(out, result->reason);
     else if (result->unknown_type.length == 0) text_append_cstr(out, "no stream takes its type from this topic");
+    else text_append_cstr(out, "no stream names its type");
+}
+
+void explanation_append_cause(const struct pipeline_result *result, struct text_builder *out)
+{
+    if (result->fate != PIPELINE_UNROUTED || result->unknown_type.length == 0) explanation_append_rule(result, out);
     else text_append_format(out, "its type is %.*s, no stream names it", TEXT_ARGS(text_prefix(result->unknown_type, TYPE_BYTES_MAX)));
 }
 
@@ -92,11 +98,9 @@ static void append_text(const struct explanation *explanation, const struct pipe
         return;
     }
     explanation_append_cause(result, out);
-    if (out->length > before && stops.length > 0) text_append_cstr(out, "; others went on: ");
-    if (explanation->stops_count == 1) (void)text_cut(stops, ' ', &stream, &stops);
+    if (out->length > before && stops.length > 0) text_append_cstr(out, result->fate == PIPELINE_FAILED ? "; " : "; others went on: ");
+    if (explanation->stops_count == 1 && result->fate != PIPELINE_FAILED) (void)text_cut(stops, ' ', &stream, &stops);
     text_append(out, stops);
-    if (result->fate == PIPELINE_FAILED && out->length == before)
-        text_append_cstr(out, "its output has no topic that can be used, or is too large, or took too much work");
 }
 
 void explanation_append_line(const struct explanation *explanation, const struct pipeline_result *result, struct text_builder *out)

@@ -22,6 +22,8 @@ void explanation_add_reason(struct explanation *explanation, const struct pipeli
 enum fate explanation_fate(const struct explanation *explanation, const struct pipeline_result *result);
 /* Why, as far as the result alone can tell: "no JSON at byte 18; sent to dead/in". Perhaps nothing. */
 void explanation_append_cause(const struct pipeline_result *result, struct text_builder *out);
+/* The same without any value of the input. */
+void explanation_append_rule(const struct pipeline_result *result, struct text_builder *out);
 /* "no: t > 80 is false (t = 72)". Of what came out it also says where other streams have stopped it. */
 void explanation_append_line(const struct explanation *explanation, const struct pipeline_result *result, struct text_builder *out);
 /* "fate", "operator", "text", "reasons" and "outputs" of an object that the caller has begun. Then *explanation is empty again. */

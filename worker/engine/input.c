@@ -134,6 +134,7 @@ static inline void find_fate(struct pipeline *p, bool is_taken, uint64_t faults_
 {
     uint64_t faults = p->vm.work.faults - faults_before;
     if (is_taken) result->fate = p->outputs > 0 || p->is_kept ? PIPELINE_PASSED : faults + p->dropped > 0 ? PIPELINE_FAILED : PIPELINE_FILTERED;
+    if (is_taken && result->fate == PIPELINE_FAILED) result->reason = reason_of_failure(p, faults > 0);
 }
 
 static inline void count_input(struct pipeline *p, struct route *route)

@@ -111,7 +111,7 @@ struct value key_value(struct work *work, struct key key)
     if (key.more > 0) return value_as_written(work, key);
     if (v.kind == VALUE_STRING) return value_string(text_slice(key.data + 1, key.length - 1));
     if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) {     /* too long to be kept as it was written */
-        work_fault(work);
+        work_fault(work, "a key is too long");
         return value_null();
     }
     if (v.kind == VALUE_BOOL) return value_bool(key.data[1] != 0);

@@ -185,5 +185,6 @@ void pipeline_free(struct pipeline *p)
     text_builder_free(&p->value);
     text_builder_free(&p->payload);
     text_builder_free(&p->topic);
+    text_builder_free(&p->failure);
     free(p);
 }

@@ -120,7 +120,7 @@ struct pipeline_result {
     uint64_t number;
     uint32_t outputs;                        /* publications and terminal outputs handed to on_output */
     bool has_more;                           /* the message holds a further event: pipeline_next */
-    const char *reason;                      /* rejected: one of pipeline_reject_reasons */
+    const char *reason;                      /* rejected: one of pipeline_reject_reasons; failed: why, in words, until the next input */
     bool is_late;                            /* filtered: the clock is past the time that it has, */
     bool is_of_another;                      /* or another replica takes it */
     bool is_waiting;                         /* passed: it runs when the clock has reached the time that it names */

@@ -124,3 +124,20 @@ void reason_of_stage(const struct pipeline *p, struct stage *stage, uint64_t eve
     tell(p, stage->stream, &(struct pipeline_reason){ .line = stage->op->line, .is_held = p->is_kept, .text = text_builder_view(&text),
                                                       .rule = text_of(p->is_kept ? stage->op->word : "") });
 }
+
+const char *reason_of_failure(struct pipeline *p, bool is_fault)
+{
+    struct work_fault failure = is_fault ? p->vm.work.fault : p->drop;
+    struct text_builder *out = &p->failure;
+    text_builder_clear(out);
+    if (failure.stream != WORK_NOBODY) {
+        text_append(out, p->program->streams[failure.stream].name);
+        text_append_cstr(out, ": ");
+    }
+    text_append_cstr(out, failure.cause);
+    if (!is_fault && p->drop_path != PROGRAM_NONE) {
+        text_append_cstr(out, ": ");
+        append_path(out, &p->program->paths[p->drop_path]);
+    }
+    return text_builder_cstr(out);
+}

@@ -58,6 +58,15 @@ static bool write_payload(struct pipeline *p, const struct event *event, struct 
     return true;
 }
 
+/* Always false. */
+static bool drop(struct pipeline *p, const char *cause, uint32_t path)
+{
+    p->dropped++;
+    p->drop = (struct work_fault){ cause, p->vm.work.stream };
+    p->drop_path = path;
+    return false;
+}
+
 /* All outputs of an input wait in memory until the sinks have taken them, so there is a bound for them together, too. */
 static bool check_size(struct pipeline *p, const struct event *event, struct bytes *payload)
 {
@@ -67,8 +76,7 @@ static bool check_size(struct pipeline *p, const struct event *event, struct byt
         return true;
     }
     p->counters.outputs_dropped_size++;
-    p->dropped++;
-    return false;
+    return drop(p, "its output is too large", PROGRAM_NONE);
 }
 
 static void append_topic_text(struct text_builder *out, struct text text)
@@ -88,9 +96,10 @@ static bool append_piece(struct pipeline *p, const struct event *event, const st
         return true;
     }
     struct value v = stage_read(p, event, &piece->code, piece->path);
-    if (v.kind == VALUE_NULL || v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) return false;
+    if (v.kind == VALUE_NULL) return drop(p, "a value for the topic of its output is missing or null", piece->path);
+    if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) return drop(p, "a value for the topic of its output is an array or a map", piece->path);
     text_builder_clear(&p->vm.work.text);
-    if (!value_append_text(&p->vm.work.text, v, UINT16_MAX)) return false;
+    if (!value_append_text(&p->vm.work.text, v, UINT16_MAX)) return drop(p, "a value for the topic of its output is too long", piece->path);
     append_topic_text(&p->topic, text_builder_view(&p->vm.work.text));
     return true;
 }
@@ -109,7 +118,7 @@ static bool write_topic(struct pipeline *p, const struct event *event, const str
     for (uint32_t i = 0; i < sink->pieces_count; i++)
         if (!append_piece(p, event, &sink->pieces[i])) return false;
     *topic = text_builder_view(&p->topic);
-    return topic_is_valid(*topic);
+    return topic_is_valid(*topic) || drop(p, "the topic of its output is too long, or not valid", PROGRAM_NONE);
 }
 
 __attribute__((noinline)) static void run_to(struct pipeline *p, const struct event *event, const struct program_sink *sink)
@@ -120,7 +129,6 @@ __attribute__((noinline)) static void run_to(struct pipeline *p, const struct ev
     output.retain = sink->is_retained;
     if (!write_topic(p, event, sink, &output.topic)) {
         p->counters.outputs_dropped_topic++;
-        p->dropped++;
         return;
     }
     if (!check_size(p, event, &output.payload)) return;
@@ -244,7 +252,7 @@ void stream_emit(void *pipeline, uint32_t emit, const struct value *values)
     struct pipeline *p = pipeline;
     struct emission *made = p->emitted == LIMIT_PROCESS_EVENTS_MAX ? NULL : work_alloc_structure(&p->vm.work, sizeof *made);
     if (made == NULL || !build_run_values(p->emits[emit], &p->vm, values, &made->event)) {
-        work_fault(&p->vm.work);
+        work_fault(&p->vm.work, "`.process` emits too many events, or too large ones");
         return;
     }
     made->next = NULL;

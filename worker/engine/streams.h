@@ -130,6 +130,9 @@ struct pipeline {
     bool is_kept;                             /* the current input is in the state of an operator, which may give a result later */
     uint64_t lines_second;                    /* the second in which lines_count lines were written */
     uint32_t lines_count;
+    struct work_fault drop;                   /* why the last output was dropped, */
+    uint32_t drop_path;                       /* and for which field; or PROGRAM_NONE */
+    struct text_builder failure;              /* reused: pipeline_result.reason of an input that has failed */
 };
 
 struct source {

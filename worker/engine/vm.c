@@ -93,9 +93,9 @@ struct frame {
 
 static struct value vm_run(struct vm *vm, const struct program_code *code, struct value *base, uint32_t locals_count);
 
-static struct value fault(struct vm *vm)
+static struct value fault(struct vm *vm, const char *cause)
 {
-    work_fault(&vm->work);
+    work_fault(&vm->work, cause);
     return value_null();
 }
 
@@ -103,7 +103,7 @@ static struct value fault(struct vm *vm)
 static struct value call(struct vm *vm, const struct program_function *function, const struct value *args)
 {
     uint32_t frame = function->locals_count + function->code.stack_max;
-    if (vm->call_depth == LIMIT_CALL_DEPTH_MAX || vm->stack_end - vm->stack_used < frame) return fault(vm);
+    if (vm->call_depth == LIMIT_CALL_DEPTH_MAX || vm->stack_end - vm->stack_used < frame) return fault(vm, "calls are nested too deep");
     struct value *base = vm->stack + vm->stack_used;
     for (uint32_t i = 0; i < function->locals_count; i++) base[i] = i < function->params_count ? args[i] : value_null();
     vm->call_depth++;
@@ -157,7 +157,7 @@ static bool loop_next(struct vm *vm, struct value *slots, struct value *element)
     uint32_t count;
     if (at >= slots[2].integer) return false;
     if (at == LIMIT_LOOP_TURNS_MAX) {
-        (void)fault(vm);
+        (void)fault(vm, "a `for` has too many turns");
         return false;
     }
     slots[1].integer++;
@@ -170,7 +170,7 @@ static bool loop_next(struct vm *vm, struct value *slots, struct value *element)
 static bool while_turn(struct vm *vm, struct value *slots)
 {
     if (slots[0].integer++ < (int64_t)LIMIT_LOOP_TURNS_MAX) return true;
-    (void)fault(vm);
+    (void)fault(vm, "a `while` has too many turns");
     return false;
 }
 

@@ -30,6 +30,10 @@ struct work_budget {          /* of a stream, if it has spent any of `input` */
     uint64_t steps_left;
     uint32_t release;         /* the last that has given it steps */
 };
+struct work_fault {
+    const char *cause;        /* static, for people: "it takes too many steps" */
+    uint32_t stream;
+};
 
 struct work {
     struct arena arena;       /* owned; emptied by work_batch_end */
@@ -49,6 +53,7 @@ struct work {
     struct bytes_buffer held; /* the same for values that are being written down */
     int64_t second;           /* the last one written, and how: events of one second differ in three digits only */
     char second_text[32];     /* its quotes included */
+    struct work_fault fault;  /* the last one */
 };
 
 static inline void work_begin(struct work *work)            /* a new input */
@@ -63,9 +68,10 @@ static inline bool work_is_spent(const struct work *work)
 {
     return work->steps_left == 0;
 }
-static inline void work_fault(struct work *work)            /* a limit was hit */
+static inline void work_fault(struct work *work, const char *cause)         /* a limit was hit */
 {
     work->faults++;
+    work->fault = (struct work_fault){ cause, work->stream };
     if (work->stream != WORK_NOBODY) work->budgets[work->stream].faults++;
 }
 /* False, and nothing is left, if that is more than there is. */
@@ -75,7 +81,7 @@ static inline bool work_charge(struct work *work, uint64_t steps)
         work->steps_left -= steps;
         return true;
     }
-    if (work->steps_left != 0) work_fault(work);
+    if (work->steps_left != 0) work_fault(work, "it takes too many steps");
     work->steps_left = 0;
     return false;
 }
@@ -101,7 +107,7 @@ void *work_alloc(struct work *work, size_t size_bytes);
 static inline void *work_alloc_structure(struct work *work, size_t size_bytes)
 {
     if (work->bytes_used + size_bytes > WORK_BYTES_MAX) {
-        work_fault(work);
+        work_fault(work, "it takes too much memory");
         return NULL;
     }
     work->bytes_used += size_bytes;
