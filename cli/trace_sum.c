@@ -6,36 +6,19 @@
 
 #define REASONS_SHOWN 20u
 
-struct rule {
-    char *text;
-    char *field;                             /* NULL: it was never a number */
-    double low, high;
-    uint64_t count, numbers;                 /* how often it was one */
-};
-
 static void add_reason(struct trace_sum *sum, const struct json *reason, const char *pipeline)
 {
-    OWNED(text_builder) key = { 0 };
+    OWNED(text_builder) shown = { 0 };
     enum fate fate = fate_find(text_of(json_text_or(reason, "fate", "")));
     const char *text = json_text_or(reason, "text", "");
-    uint64_t line = json_u64_or(reason, "operator", 0), numbers = json_u64_or(reason, "numbers", 0);
+    uint64_t line = json_u64_or(reason, "operator", 0);
     if (fate == FATE_HELD) return;                           /* nothing has stopped it */
-    if (pipeline != NULL) text_append_format(&key, "%s  ", pipeline);
-    if (line > 0) text_append_format(&key, "line %" PRIu64 "  ", line);
-    text_append_format(&key, "%*s%s", line > 0 ? 0 : (int)strlen("line 1  "), "", *text == '\0' ? fate_words[fate] : text);
-    struct rule *rule = map_get(&sum->rules, text_builder_view(&key));
-    if (rule == NULL) {
-        rule = mem_zalloc(sizeof *rule);
-        rule->text = mem_strdup(text_builder_cstr(&key));
-        (void)map_put(&sum->rules, text_builder_view(&key), rule);
-    }
-    rule->count += json_u64_or(reason, "count", 0);
-    if (numbers == 0) return;
-    double low = json_f64_or(reason, "low", 0), high = json_f64_or(reason, "high", 0);
-    if (rule->numbers == 0) mem_replace(&rule->field, json_text_or(reason, "field", ""));
-    if (rule->numbers == 0 || low < rule->low) rule->low = low;
-    if (rule->numbers == 0 || high > rule->high) rule->high = high;
-    rule->numbers += numbers;
+    if (pipeline != NULL) text_append_format(&shown, "%s  ", pipeline);
+    if (line > 0) text_append_format(&shown, "line %" PRIu64 "  ", line);
+    text_append_format(&shown, "%*s%s", line > 0 ? 0 : (int)strlen("line 1  "), "", *text == '\0' ? fate_words[fate] : text);
+    fate_reasons_add(&sum->rules, &(struct fate_reason){
+        .text = text_builder_cstr(&shown), .field = json_text_or(reason, "field", ""), .count = json_u64_or(reason, "count", 0),
+        .numbers = json_u64_or(reason, "numbers", 0), .low = json_f64_or(reason, "low", 0), .high = json_f64_or(reason, "high", 0) });
 }
 
 void trace_sum_add(struct trace_sum *sum, const struct json *event, const char *pipeline)
@@ -55,18 +38,18 @@ void trace_sum_append_fates(const struct trace_sum *sum, struct text_builder *ou
 
 static int compare_counts(const void *a, const void *b)
 {
-    const struct rule *const *x = a, *const *y = b;
+    const struct fate_reason *const *x = a, *const *y = b;
     return (*x)->count != (*y)->count ? ((*x)->count > (*y)->count ? -1 : 1) : strcmp((*x)->text, (*y)->text);
 }
 
 void trace_sum_each_reason(const struct trace_sum *sum, void (*print)(struct text_builder *line))
 {
-    struct rule **sorted = mem_zalloc_array(sum->rules.count + 1, sizeof *sorted);
+    struct fate_reason **sorted = mem_zalloc_array(sum->rules.count + 1, sizeof *sorted);
     size_t count = 0;
     MAP_EACH(entry, &sum->rules) sorted[count++] = entry->value;
     qsort(sorted, count, sizeof *sorted, compare_counts);
     for (size_t i = 0; i < count && i <= REASONS_SHOWN; i++) {
-        const struct rule *rule = sorted[i];
+        const struct fate_reason *rule = sorted[i];
         OWNED(text_builder) line = { 0 };
         if (i == REASONS_SHOWN) {
             text_append_format(&line, "       and %zu more reasons", count - REASONS_SHOWN);
@@ -83,11 +66,5 @@ void trace_sum_each_reason(const struct trace_sum *sum, void (*print)(struct tex
 
 void trace_sum_free(struct trace_sum *sum)
 {
-    MAP_EACH(entry, &sum->rules) {
-        struct rule *rule = entry->value;
-        free(rule->text);
-        free(rule->field);
-        free(rule);
-    }
-    map_free(&sum->rules);
+    fate_reasons_free(&sum->rules);
 }

@@ -7,7 +7,7 @@
 
 struct trace_sum {                           /* zeroed is empty */
     uint64_t inputs, explained, fates[FATES];
-    struct map rules;                        /* text -> struct rule */
+    struct map rules;                        /* -> struct fate_reason, whose text has pipeline and line */
 };
 
 /* `pipeline`: named in front of each reason; NULL: there is but one. */

@@ -594,6 +594,7 @@ schemas:
       truncated: boolean
       fate: [{enum: [out, "no", skip, held, rejected, failed]}, "null"]
       operator: [integer, "null"]
+      rule: string
       text: string
       reasons: {items: {properties: {stream: string, line: integer, fate: string, text: string, rule: string, field: string, value: number}, optional: [field, value]}}
       outputs: {items: string}

@@ -1,18 +1,5 @@
 #include "coordinator/api/trace_view.h"
 
-#include <inttypes.h>
-
-#include "common/base/mem.h"
-
-struct rule {                                /* why inputs went no further */
-    enum fate fate;
-    uint64_t line;                           /* 0: at no operator */
-    char *text;
-    char *field;                             /* the first one that it read; NULL: it was never a number */
-    double low, high;
-    uint64_t count, numbers;                 /* how often it was one */
-};
-
 struct json_writer trace_view_begin(struct trace_view *view, const char *event)
 {
     struct json_writer w = json_writer_of(&view->out);
@@ -45,26 +32,20 @@ static void put_fate(struct json_writer *w, enum fate fate, uint64_t line)
 }
 
 /* ---- one input ---- */
-/* What is said of an input that has no reasons. The name of its type is a value of its payload. */
+/* What is said of an input that has no reasons. Its `text` may have values, its `rule` has none. */
 static const char *cause_of(const struct trace_view *view, const struct json *input)
 {
-    const char *text = json_text_or(input, "text", json_text_or(input, "why", NULL));
-    bool names_type = text != NULL && fate_of(input, "") == FATE_SKIP && text_starts_with(text_of(text), "its type is ");
-    return names_type && !view->filter.has_payloads ? "no stream names its type" : text;
+    return view->filter.has_payloads ? json_text_or(input, "text", json_text_or(input, "why", "")) : json_text_or(input, "rule", "");
 }
 
 /* Workers of earlier versions have no `text`, but what it is made of. Without payloads it has no values. */
 static void append_text(const struct trace_view *view, const struct json *input, struct text_builder *out)
 {
-    const char *text = cause_of(view, input);
     bool is_out = fate_of(input, "") == FATE_OUT;
     if (is_out && !view->filter.has_payloads) return;       /* topics of outputs may be made of values */
-    const struct json *parts = json_get(input, is_out ? "outputs" : "reasons");
-    if (text != NULL && (view->filter.has_payloads || json_count(parts) == 0)) {
-        text_append_cstr(out, text);
-        return;
-    }
-    for (const struct json *part = json_first(parts); part != NULL; part = json_next(part)) {
+    text_append_cstr(out, cause_of(view, input));
+    if (out->length > 0 && view->filter.has_payloads) return;
+    for (const struct json *part = json_first(json_get(input, is_out ? "outputs" : "reasons")); part != NULL; part = json_next(part)) {
         struct text topic;
         if (out->length > 0) text_append_cstr(out, is_out ? ", " : "; ");
         if (json_as_text(part, &topic) == 0) text_append(out, topic);
@@ -108,47 +89,23 @@ static bool is_shown(const struct trace_view *view, const struct json *input)
 /* `reason` NULL: there is none but the text. */
 static void count_rule(struct trace_view *view, enum fate fate, const char *text, const struct json *reason)
 {
-    OWNED(text_builder) key = { 0 };
-    double value = 0;
-    uint64_t line = json_u64_or(reason, "line", 0);
-    text_append_format(&key, "%d %" PRIu64 " %s", (int)fate, line, text);
-    struct rule *rule = map_get(&view->rules, text_builder_view(&key));
-    if (rule == NULL) {
-        rule = mem_zalloc(sizeof *rule);
-        *rule = (struct rule){ .fate = fate, .line = line, .text = mem_strdup(text) };
-        (void)map_put(&view->rules, text_builder_view(&key), rule);
-    }
-    rule->count++;
-    if (!view->filter.has_payloads || json_as_f64(json_get(reason, "value"), &value) != 0) return;
-    if (rule->numbers == 0) mem_replace(&rule->field, json_text_or(reason, "field", ""));
-    if (rule->numbers == 0 || value < rule->low) rule->low = value;
-    if (rule->numbers == 0 || value > rule->high) rule->high = value;
-    rule->numbers++;
+    struct fate_reason one = { .fate = fate, .line = json_u64_or(reason, "line", 0), .text = text, .field = json_text_or(reason, "field", ""), .count = 1 };
+    one.numbers = view->filter.has_payloads && json_as_f64(json_get(reason, "value"), &one.low) == 0;
+    one.high = one.low;
+    fate_reasons_add(&view->rules, &one);
 }
 
 static void count_reasons(struct trace_view *view, const struct json *input)
 {
     const struct json *reasons = json_get(input, "reasons");
     enum fate fate = fate_of(input, "");
-    const char *cause = cause_of(view, input);
-    if (json_count(reasons) == 0 && fate != FATE_OUT) count_rule(view, fate, cause == NULL ? "" : cause, NULL);
+    if (json_count(reasons) == 0 && fate != FATE_OUT) count_rule(view, fate, cause_of(view, input), NULL);
+    else if (fate == FATE_FAILED) count_rule(view, fate, json_text_or(input, "rule", ""), NULL);
     for (const struct json *reason = json_first(reasons); reason != NULL; reason = json_next(reason))
         count_rule(view, fate_of(reason, fate == FATE_HELD ? "held" : "no"), json_text_or(reason, "rule", ""), reason);
 }
 
-static void forget_rules(struct trace_view *view)
-{
-    MAP_EACH(entry, &view->rules) {
-        struct rule *rule = entry->value;
-        free(rule->text);
-        free(rule->field);
-        free(rule);
-    }
-    map_free(&view->rules);
-    view->rules = (struct map){ 0 };
-}
-
-static void put_rule(struct json_writer *w, const struct rule *rule)
+static void put_rule(struct json_writer *w, const struct fate_reason *rule)
 {
     json_begin_object(w);
     put_fate(w, rule->fate, rule->line);
@@ -184,7 +141,7 @@ void trace_view_sum(struct trace_view *view, uint64_t now_ms)
     MAP_EACH(entry, &view->rules) put_rule(&w, entry->value);
     json_end_array(&w);
     trace_view_end(&w);
-    forget_rules(view);
+    fate_reasons_free(&view->rules);
     memset(view->fates, 0, sizeof view->fates);
     view->explained = view->shown = 0;
     view->summed_ms = now_ms;
@@ -226,6 +183,6 @@ void trace_view_take(struct trace_view *view, const struct json *answer, uint64_
 
 void trace_view_free(struct trace_view *view)
 {
-    forget_rules(view);
+    fate_reasons_free(&view->rules);
     text_builder_free(&view->out);
 }

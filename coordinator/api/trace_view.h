@@ -19,7 +19,7 @@ struct trace_view {
     uint64_t second, shown_in_second;        /* for the rate */
     uint64_t summed_ms;                      /* the last `reasons`; all below is since then */
     uint64_t fates[FATES], explained, shown;
-    struct map rules;                        /* -> struct rule */
+    struct map rules;                        /* -> struct fate_reason */
 };
 
 /* The worker's counters begin with those of this answer; NULL: at 0. */

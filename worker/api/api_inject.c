@@ -195,7 +195,7 @@ void worker_api_pipeline_logs(struct call *call)
     struct host_tap_events events = { .arg = call, .on_output = on_output, .on_skipped = on_skipped, .on_ended = on_ended };
     if (!call_pipeline(call, &pipeline)) return;
     if (api->streams >= LIMIT_STREAMS_MAX) {
-        call_fail(call, 503, "overloaded", "%u log streams are open already", api->streams);
+        call_fail(call, 503, "overloaded", "%u log streams are open already: close one of them", api->streams);
         return;
     }
     if (host_tap_open(&call->tap, api->backend.host, call->id, &events) != 0) {

@@ -40,6 +40,17 @@ void entry_on_traced(struct entry *entry, struct instance_report *report)
     *place = text_builder_take(&report->text);
 }
 
+static bool is_looked_at(const struct trace *trace) { return trace != NULL && trace->until_ms > clock_monotonic_ms(); }
+
+static uint32_t count_traced(const struct host *host, uint32_t thread_index)
+{
+    uint32_t count = 0;
+    MAP_EACH(item, &host->entries) {
+        const struct entry *entry = item->value;
+        count += entry->thread_index == thread_index && is_looked_at(entry->trace);
+    }
+    return count;
+}
 /* It runs until nobody has asked for a while. */
 static int keep_tracing(struct entry *entry, uint64_t until_ms)
 {
@@ -49,9 +60,9 @@ static int keep_tracing(struct entry *entry, uint64_t until_ms)
     entry->trace->epoch = instance->epoch;
     entry->trace->until_ms = until_ms;
     atomic_store_explicit(&instance->traced_until_ms, until_ms, memory_order_relaxed);
+    atomic_store_explicit(&instance->traced_count, count_traced(entry->host, entry->thread_index), memory_order_relaxed);
     return is_running ? 0 : tracer_start(instance);
 }
-static bool is_looked_at(const struct trace *trace) { return trace != NULL && trace->until_ms > clock_monotonic_ms(); }
 
 void entry_trace_end(struct entry *entry, const struct host_counts *counts)
 {

@@ -188,6 +188,7 @@ struct instance {
     _Atomic uint32_t taps;               /* how many watch the outputs */
     _Atomic uint32_t taps_waiting;       /* reports under way */
     _Atomic uint64_t traced_until_ms;    /* monotonic; see trace.h */
+    _Atomic uint32_t traced_count;       /* pipelines that are traced on its thread, with this one */
     /* data thread */
     struct pipeline *pipeline;
     uv_timer_t timer;

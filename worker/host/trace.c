@@ -5,7 +5,8 @@
 #include "common/json/value.h"
 #include "worker/engine/explanation.h"
 
-/* At most so many inputs a second, and a part of the thread's time: an input that costs much is followed by a long pause. */
+/* At most so many inputs a second, and a part of the thread's time: an input that costs much is followed by a long pause. The pipelines
+ * that are traced on one thread have that part together, in equal shares. */
 #define EVERY_NS 50000000u
 #define BURST_NS UINT64_C(1000000000)
 #define PAUSES 50u                       /* 2 % */
@@ -95,11 +96,20 @@ static void put_payload(struct json_writer *w, struct text payload)
 /* The pipeline remembers too much to be copied between two inputs. */
 static void put_unknown(struct json_writer *w)
 {
+    const char *why = "the pipeline remembers too much to be looked into while it runs; `perun why` can";
     json_field_null(w, "fate");
     json_field_null(w, "operator");
-    json_field_cstr(w, "text", "the pipeline remembers too much to be looked into while it runs; `perun why` can");
+    json_field_cstr(w, "text", why);
+    json_field_cstr(w, "rule", why);
     json_field_raw(w, "reasons", TEXT("[]"));
     json_field_raw(w, "outputs", TEXT("[]"));
+}
+static void put_known(struct tracer *t, const struct pipeline_result *result, struct json_writer *w)
+{
+    OWNED(text_builder) rule = { 0 };
+    explanation_append_rule(result, &rule);
+    explanation_write(&t->explanation, result, w);
+    json_field_text(w, "rule", text_builder_view(&rule));
 }
 /* `result` NULL: it could not be explained. */
 static void tell(struct tracer *t, struct text topic, struct text payload, uint64_t now_ms, const struct pipeline_result *result)
@@ -113,7 +123,7 @@ static void tell(struct tracer *t, struct text topic, struct text payload, uint6
     json_field_text(&w, "topic", topic);
     put_payload(&w, payload);
     if (result == NULL) put_unknown(&w);
-    else explanation_write(&t->explanation, result, &w);
+    else put_known(t, result, &w);
     json_end_object(&w);
     report->kind = REPORT_TRACED;
     instance_report(t->instance, report);
@@ -125,6 +135,7 @@ static void count_time(struct tracer *t, uint64_t now_ns, uint64_t began_ns)
     uint64_t used_ns = (clock_thread_ns() - began_ns) * (t->state.length > MUCH_BYTES ? PAUSES_OF_MUCH : PAUSES);
     uint64_t behind_ns = t->state.length > MUCH_BYTES ? (clock_monotonic_ns() - now_ns) * PAUSES : 0;
     used_ns += behind_ns < BEHIND_NS_MAX ? behind_ns : BEHIND_NS_MAX;
+    used_ns *= atomic_load_explicit(&t->instance->traced_count, memory_order_relaxed);
     t->free_ns = (t->free_ns > now_ns ? t->free_ns : now_ns) + (used_ns > EVERY_NS ? used_ns : EVERY_NS);
 }
 __attribute__((noinline)) static void explain_message(struct instance *instance, const struct lane *lane, const struct connection_message *message,
