@@ -14,7 +14,8 @@
 #define LIMIT_CONNECTIONS_MAX 4096u                      /* per process */
 #define LIMIT_CONNECTIONS_RESERVED 256u                  /* of these, kept for workers and peers */
 #define LIMIT_CONNECTIONS_PER_IP_MAX 256u
-#define LIMIT_STREAMS_MAX 64u                            /* event and log streams */
+#define LIMIT_STREAMS_MAX 64u                            /* of a worker; of one key at a coordinator, which leaves as many free as it holds */
+#define LIMIT_TRACE_PIPELINES_MAX 48u                    /* of one `perun trace`, a stream each: its key keeps some for dashboards */
 #define LIMIT_WS_MESSAGE_BYTES_MAX (1u << 20)
 #define LIMIT_TELEMETRY_BYTES 65536u                     /* one message of counters between nodes: signs of life wait behind no more */
 #define LIMIT_FACTS_BYTES (512u << 10)                   /* one message of facts to the leader, or of running instances to a coordinator */

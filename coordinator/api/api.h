@@ -34,7 +34,7 @@ struct api {
     struct list waiting;
     struct list streams;               /* of /events/stream */
     bool is_asking_for_members;        /* the leader, on behalf of streams */
-    uint32_t streams_count;            /* with traces */
+    uint32_t streams_count;            /* requests with is_stream */
     uint64_t streams_stopped;          /* how often all were told to end: traces look here */
     struct reconciliation reconciled;  /* the last one */
     bool has_reconciled;

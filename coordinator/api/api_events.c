@@ -8,6 +8,7 @@
 
 #define STREAM_COMMENT_MS 15000u
 #define STREAM_COUNTERS_MS 1000u
+#define STREAM_MEMORY_EVERY 10u         /* so many `counters` */
 #define STREAM_ANSWER_MS 3000u          /* of a worker */
 
 static uint64_t last_index(const struct control *control)
@@ -119,6 +120,7 @@ struct stream {
     struct request *req;
     uint64_t sent_index;
     uint64_t sent_revision;            /* of the telemetry */
+    uint64_t counters_sent;
     struct net_timer *comment, *counters, *members, *operators;
     bool awaits_members;
     const char *group, *pipeline;      /* whose operators are wanted */
@@ -139,17 +141,31 @@ static void stream_free(void *state)
     http_client_cancel(stream->question->call);
 }
 
+/* A key leaves as many places free as it holds, so one that takes all it can get leaves half to the others. False: req is answered. */
+static bool take_place(struct request *req)
+{
+    uint32_t held = 0, free_count = 2 * LIMIT_STREAMS_MAX - req->api->streams_count;
+    LIST_EACH(node, &req->api->requests) {
+        const struct request *other = container_of(node, struct request, node);
+        held += other->is_stream && strcmp(other->actor, req->actor) == 0;
+    }
+    if (held >= free_count) {
+        request_fail(req, 503, "overloaded", "Too many streams are open here, %u with the key '%s' and %u with others: close a trace or a dashboard, "
+                     "or ask another coordinator", held, req->actor, req->api->streams_count - held);
+        return false;
+    }
+    req->api->streams_count++;
+    req->is_stream = true;
+    return true;
+}
+
 bool api_stream_begin(struct request *req)
 {
     if (req->method == HTTP_HEAD) {
         request_respond_as(req, 200, "text/event-stream", TEXT(""));
         return false;
     }
-    if (req->api->streams_count >= LIMIT_STREAMS_MAX) {
-        request_fail(req, 503, "overloaded", "Too many streams are open");
-        return false;
-    }
-    req->api->streams_count++;
+    if (!take_place(req)) return false;
     request_header(req, "cache-control", "no-store");
     request_add_common_headers(req);
     http_stream_begin(req->http, req->headers.items, req->headers.count, "text/event-stream");
@@ -216,6 +232,19 @@ static void on_comment(void *arg)
     http_stream_send(stream->req->http, TEXT(": still here\n\n"));
 }
 
+static void put_memory(struct json_writer *w, const struct backend *backend)
+{
+    json_field_array(w, "workers");
+    MAP_EACH(entry, &backend_control(backend)->workers) {
+        const struct worker *worker = entry->value;
+        json_begin_object(w);
+        json_field_cstr(w, "id", worker->id);
+        telemetry_put_memory(w, backend->telemetry, worker->id);
+        json_end_object(w);
+    }
+    json_end_array(w);
+}
+
 /* Without an id: it is no part of the history. */
 static void on_counters(void *arg)
 {
@@ -227,6 +256,7 @@ static void on_counters(void *arg)
     json_begin_object(&w);
     json_field_u64(&w, "applied_index", backend_status(backend).applied_index);
     api_put_metrics(&w, backend, stream->sent_revision);
+    if (stream->counters_sent++ % STREAM_MEMORY_EVERY == 0) put_memory(&w, backend);
     json_end_object(&w);
     text_append_cstr(&piece, "\n\n");
     stream->sent_revision = backend->telemetry->revision;

@@ -76,6 +76,7 @@ struct request {
     struct request_key key;
     uint64_t started_us;                           /* monotonic, arrival of the last byte */
     uint64_t deadline_ms;                          /* monotonic */
+    bool is_stream;                                /* it holds one of the places for streams */
     bool is_forwarded;                             /* a peer sent it: never send it on */
     bool is_unconfirmed;                           /* a write, executed here, and nothing proves yet that this node still leads */
     uint32_t attempts;                             /* of a handler that starts over */

@@ -234,7 +234,8 @@ def test_counters_come_each_second_and_only_those_that_have_changed(fresh, joine
     connection, response = open_stream(coordinator.api, "?counters=true")
     _, kind, first = read_events(response, 1)[0]
     assert kind == "counters" and first == {"applied_index": coordinator.api.get("/raft/metrics").json["last_applied"]["index"],
-                                            "pipelines": coordinator.api.get("metrics").json["pipelines"]}
+                                            "pipelines": coordinator.api.get("metrics").json["pipelines"],
+                                            "workers": [{"id": "w-1", "memory_used_bytes": 0, "memory_limit_bytes": 0}]}
     assert len(first["pipelines"]) == 2 and read_events(response, 1)[0][2]["pipelines"] == []
     count(px=1, py=2)
     changed = wait_until(lambda: read_events(response, 1)[0][2]["pipelines"], 10, "the change")
@@ -276,6 +277,15 @@ def test_the_stream_of_a_follower_has_the_members_as_the_leader_sees_them_and_sa
     other.kill()
     wait_until(lambda: "stale_since" in members(), 60, "the word that nobody leads")
     connection.close()
+
+
+def test_a_key_leaves_as_many_streams_as_it_holds(keyed):
+    open_ones = []
+    for key, name, most in (("k-view", "eye", 64), ("k-op", "ci", 32), ("k-admin", "root", 16)):
+        api, others = keyed.coordinators[0].api, len(open_ones)
+        open_ones += [open_stream(api, headers={"x-api-key": key}) for _ in range(most)]
+        refusal = is_error(api.get("events/stream", headers={"x-api-key": key}), 503, "overloaded")["error"]
+        assert f"{most} with the key '{name}' and {others} with others: close a trace or a dashboard" in refusal
 
 
 def test_streams_are_counted(fresh):
