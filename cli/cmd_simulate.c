@@ -48,6 +48,8 @@ struct unused {                          /* events that came to nothing */
 
 struct simulation {
     const struct simulate_options *options;
+    const char *command;                 /* for messages */
+    const struct json *checkpoint;       /* as in struct simulated */
     struct program_file file;
     struct pipeline_options pipeline;
     struct lines lines;
@@ -165,31 +167,35 @@ static void begin_from(struct simulation *s, const struct bytes_buffer *state)
 }
 
 /* A checkpoint of the API. */
-static bool read_checkpoint(const char *path, struct bytes_buffer *out)
+/* `name`: where it is from. */
+static int begin_with(struct simulation *s, const struct json *checkpoint, const char *name)
+{
+    OWNED(bytes_buffer) state = { 0 };
+    OWNED(text_builder) forgotten = { 0 };
+    struct text encoded;
+    if (json_as_text(json_get(json_get(checkpoint, "checkpoint"), "state"), &encoded) != 0 || base64_read(encoded, &state) != 0) {
+        fprintf(stderr, "perun %s: %s is no checkpoint: the answer to POST /api/v1/cluster/pipelines/GROUP/PIPELINE/checkpoint is one\n", s->command, name);
+        return EXIT_FAILED;
+    }
+    if (pipeline_read_state(s->file.pipeline, bytes_buffer_view(&state), &forgotten) != 0) {
+        fprintf(stderr, "perun %s: %s: %s is damaged, or of another version of perun\n", s->command, name, s->checkpoint == NULL ? "it" : "its checkpoint");
+        return EXIT_FAILED;
+    }
+    if (forgotten.length > 0)
+        fprintf(stderr, "perun %s: begins anew, since the checkpoint is of another program: %s\n", s->command, text_builder_cstr(&forgotten));
+    return EXIT_DONE;
+}
+
+static int begin_with_file(struct simulation *s, const char *path)
 {
     OWNED(text_builder) source = { 0 };
     struct json *root = NULL;
     struct json_error why;
-    struct text state;
-    if (input_read(path, INPUT_BYTES_MAX, &source) != 0) return false;
-    bool is_good = json_parse(&root, text_builder_view(&source), &why) == 0 && json_as_text(json_get(json_get(root, "checkpoint"), "state"), &state) == 0 &&
-                   base64_read(state, out) == 0;
+    if (input_read(path, INPUT_BYTES_MAX, &source) != 0) return EXIT_FAILED;
+    if (json_parse(&root, text_builder_view(&source), &why) != 0) root = NULL;
+    int exit_code = begin_with(s, root, path);
     json_free(root);
-    if (!is_good) fprintf(stderr, "perun simulate: %s is no checkpoint: the answer to POST /api/v1/cluster/pipelines/GROUP/PIPELINE/checkpoint is one\n", path);
-    return is_good;
-}
-
-static int begin_with(struct simulation *s, const char *path)
-{
-    OWNED(bytes_buffer) state = { 0 };
-    OWNED(text_builder) forgotten = { 0 };
-    if (!read_checkpoint(path, &state)) return EXIT_FAILED;
-    if (pipeline_read_state(s->file.pipeline, bytes_buffer_view(&state), &forgotten) != 0) {
-        fprintf(stderr, "perun simulate: %s: it is damaged, or of another version of perun\n", path);
-        return EXIT_FAILED;
-    }
-    if (forgotten.length > 0) fprintf(stderr, "perun simulate: begins anew, since the checkpoint is of another program: %s\n", text_builder_cstr(&forgotten));
-    return EXIT_DONE;
+    return exit_code;
 }
 
 /* ---- the follower: a second engine does the same, and must agree with the first one ---- */
@@ -413,7 +419,7 @@ static void run_block(struct simulation *s, struct evt_reader *reader, struct ar
             run_line(s, arena, &event);
         } else {
             progress_clear(&s->progress);
-            if (s->bad_lines++ < BAD_LINES_SHOWN) fprintf(stderr, "perun simulate: %s:%u: %s\n", s->options->events, why.line, why.message);
+            if (s->bad_lines++ < BAD_LINES_SHOWN) fprintf(stderr, "perun %s: %s:%u: %s\n", s->command, s->options->events, why.line, why.message);
         }
         arena_reset(arena);
         if (s->events % PROGRESS_EVENTS == 0)
@@ -434,7 +440,7 @@ static int run_events(struct simulation *s)
     }
     progress_clear(&s->progress);
     if (s->bad_lines > BAD_LINES_SHOWN)
-        fprintf(stderr, "perun simulate: %s: %" PRIu64 " more lines are no events\n", s->options->events, s->bad_lines - BAD_LINES_SHOWN);
+        fprintf(stderr, "perun %s: %s: %" PRIu64 " more lines are no events\n", s->command, s->options->events, s->bad_lines - BAD_LINES_SHOWN);
     return rc == ERR_IO || s->bad_lines > 0 ? EXIT_FAILED : EXIT_DONE;
 }
 
@@ -512,8 +518,8 @@ static int finish(struct simulation *s, int exit_code)
 {
     if (fflush(stdout) != 0 && s->write_errno == 0) s->write_errno = errno;
     bool is_written = s->write_errno == 0 && !ferror(stdout);
-    if (!is_written) fprintf(stderr, "perun simulate: cannot write the outputs: %s\n", strerror(s->write_errno));
-    if (is_interrupted) fprintf(stderr, "perun simulate: interrupted before the end of %s\n", s->options->events);
+    if (!is_written) fprintf(stderr, "perun %s: cannot write the outputs: %s\n", s->command, strerror(s->write_errno));
+    if (is_interrupted) fprintf(stderr, "perun %s: interrupted before the end of %s\n", s->command, s->options->events);
     return is_written && !is_interrupted && !s->has_parted ? exit_code : EXIT_FAILED;
 }
 
@@ -523,7 +529,8 @@ static int run_program(struct simulation *s)
     (void)setvbuf(stdout, buffer, _IOFBF, sizeof buffer);   /* until the process ends */
     program_file_print(&s->file);
     if (s->file.pipeline == NULL) return EXIT_FAILED;
-    if (s->options->state != NULL && begin_with(s, s->options->state) != EXIT_DONE) return EXIT_FAILED;
+    if (s->options->state != NULL && begin_with_file(s, s->options->state) != EXIT_DONE) return EXIT_FAILED;
+    if (s->checkpoint != NULL && begin_with(s, s->checkpoint, s->options->program) != EXIT_DONE) return EXIT_FAILED;
     if (lines_open(&s->lines, s->options->events, &is_interrupted) != 0) return EXIT_FAILED;
     if (s->options->is_verbose && !s->has_caller) fprintf(stderr, "program: %u streams\n", pipeline_streams_count(s->file.pipeline));
     uint64_t began_ns = clock_monotonic_ns();
@@ -548,7 +555,9 @@ static int run_program(struct simulation *s)
 
 static int simulate(const struct simulate_options *options, const struct simulated *as)
 {
-    struct simulation s = { .options = options, .speaker = &(struct simulation *){ &s }, .has_caller = as != NULL };
+    bool is_deployed = as != NULL && as->source != NULL;
+    struct simulation s = { .options = options, .command = is_deployed ? "why" : "simulate", .checkpoint = is_deployed ? as->checkpoint : NULL,
+                            .speaker = &(struct simulation *){ &s }, .has_caller = as != NULL };
     s.pipeline = (struct pipeline_options){ .on_output = on_output, .self = s.speaker, .log_lines_per_s_max = UINT32_MAX, .is_replay = true,
                                             .seed = rng_seed_from_system() };
     if (clock_parse_time(text_of(options->start), 0, &s.start_ms) != 0 || s.start_ms < 0)
@@ -565,7 +574,8 @@ static int simulate(const struct simulate_options *options, const struct simulat
     vpl.mode = VPL_SIMULATE;
     vpl.has_clauses = options->has_reasons;
     int exit_code = as == NULL ? known_connectors_load(&known, &options->known, &vpl) : EXIT_DONE;
-    if (exit_code == EXIT_DONE && !program_file_load(&s.file, options->program, &vpl, &s.pipeline)) exit_code = EXIT_FAILED;
+    if (is_deployed) program_file_compile(&s.file, options->program, text_of(as->source), &vpl, &s.pipeline);
+    else if (exit_code == EXIT_DONE && !program_file_load(&s.file, options->program, &vpl, &s.pipeline)) exit_code = EXIT_FAILED;
     if (exit_code != EXIT_DONE) return exit_code;
     catch_signals();
     exit_code = run_program(&s);

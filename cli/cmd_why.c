@@ -1,24 +1,10 @@
 /* perun why GROUP PIPELINE EVENTS: the program that runs, with what it remembers now, gets the events here. Nothing is published, and the pipeline does
  * not notice. */
-#include <sys/mman.h>
-#include <unistd.h>
-
 #include "cli/client.h"
 #include "cli/known_connectors.h"
 #include "cli/simulate.h"
 #include "cli/spec_file.h"
 #include "common/base/clock.h"
-#include "common/base/file.h"
-
-#define PATH_BYTES 32u
-
-/* `path` names a file in memory with this content, as long as this process lives. */
-static bool keep_in_memory(const char *name, struct text content, char path[PATH_BYTES])
-{
-    int fd = memfd_create(name, MFD_CLOEXEC);
-    (void)snprintf(path, PATH_BYTES, "/proc/self/fd/%d", fd);
-    return fd >= 0 && file_write(fd, content.data, content.length);
-}
 
 /* With `rest` behind its path. */
 static int ask_pipeline(struct client *client, char *const *arguments, enum http_method method, const char *rest, struct client_answer *out)
@@ -30,7 +16,7 @@ static int ask_pipeline(struct client *client, char *const *arguments, enum http
 }
 
 /* The version that runs may be another one than that of the group. `as` borrows from *version. */
-static int fetch_program(struct client *client, char *const *arguments, char path[PATH_BYTES], struct client_answer *version, struct simulated *as)
+static int fetch_program(struct client *client, char *const *arguments, struct client_answer *version, struct simulated *as)
 {
     OWNED(client_answer) placement = { 0 };
     OWNED(text_builder) history = { 0 };
@@ -48,24 +34,27 @@ static int fetch_program(struct client *client, char *const *arguments, char pat
     as->replica = (uint32_t)number;
     as->replicas = (uint32_t)json_u64_or(pipeline, "replicas", 1);
     as->partition_key = json_text_or(pipeline, "partition_key", NULL);
-    if (pipeline != NULL && keep_in_memory("program", text_of(json_text_or(pipeline, "source", "")), path)) return EXIT_DONE;
+    as->source = json_text_or(pipeline, "source", NULL);
+    if (as->source != NULL) return EXIT_DONE;
     fprintf(stderr, "perun why: the program of %s/%s cannot be read\n", arguments[0], arguments[1]);
     return EXIT_FAILED;
 }
 
 static int why(struct client *client, char *const *arguments)
 {
-    char program[PATH_BYTES], state[PATH_BYTES], now[CLOCK_RFC3339_BYTES];
+    char now[CLOCK_RFC3339_BYTES];
+    OWNED(text_builder) name = { 0 };
     OWNED(client_answer) checkpoint = { 0 }, version = { 0 };
     struct simulated as = { 0 };
     OWNED(known_connectors) known = { 0 };
     int exit_code = ask_pipeline(client, arguments, HTTP_POST, "/checkpoint", &checkpoint);
-    if (exit_code == EXIT_DONE) exit_code = fetch_program(client, arguments, program, &version, &as);
+    if (exit_code == EXIT_DONE) exit_code = fetch_program(client, arguments, &version, &as);
     if (exit_code == EXIT_DONE) exit_code = known_connectors_ask(&known, client);
-    if (exit_code == EXIT_DONE && !keep_in_memory("state", text_slice(checkpoint.body, checkpoint.length), state)) exit_code = EXIT_FAILED;
     if (exit_code != EXIT_DONE) return exit_code;
     clock_format_rfc3339((int64_t)clock_wall_ms(), now);
-    char *simulate[] = { "--why", "--topic", "--end", "drop", "--start", now, "--state", state, "--program", program, "--events", arguments[2] };
+    text_append_format(&name, "%s/%s", arguments[0], arguments[1]);
+    char *simulate[] = { "--why", "--topic", "--end", "drop", "--start", now, "--program", name.data, "--events", arguments[2] };
+    as.checkpoint = checkpoint.json;
     as.vpl = (struct vpl_options){ .connectors = known.items, .connectors_count = known.count, .has_all_connectors = true, .was_accepted = true };
     return simulate_with(ARRAY_COUNT(simulate), simulate, &as);
 }
