@@ -241,6 +241,7 @@ static int run_command(int argc, char **argv)
 int main(int argc, char **argv)
 {
     int exit_code = EXIT_DONE;
+    screen_guard();
     int at = parse_global(argc, argv, &exit_code);
     if (at >= 0) exit_code = run_command(argc - at, argv + at);
     free_config();

@@ -5,6 +5,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "cli/screen.h"
 #include "common/base/clock.h"
 
 #define FIRST_NS UINT64_C(500000000)
@@ -24,7 +25,7 @@ void progress_at(struct progress *progress, const char *what, uint64_t count, ui
     if (now_ns < progress->drawn_ns + EVERY_NS) return;
     double seconds = (double)(now_ns - progress->began_ns) / 1e9;
     char bar[BAR_COLUMNS + 1];
-    fprintf(stderr, "\r");
+    screen_write("\r", stderr);
     if (total > 0) {
         if (done > total) done = total;
         unsigned filled = (unsigned)((double)done / (double)total * BAR_COLUMNS);
@@ -33,13 +34,14 @@ void progress_at(struct progress *progress, const char *what, uint64_t count, ui
         bar[BAR_COLUMNS] = '\0';
         fprintf(stderr, "[%s] %3u%%  ", bar, (unsigned)((double)done / (double)total * 100));
     }
-    fprintf(stderr, "%" PRIu64 " %s, %.0f/s\x1b[K", count, what, (double)count / seconds);
+    fprintf(stderr, "%" PRIu64 " %s, %.0f/s", count, what, (double)count / seconds);
+    screen_write("\x1b[K", stderr);
     progress->drawn_ns = now_ns;
     progress->is_drawn = true;
 }
 
 void progress_clear(struct progress *progress)
 {
-    if (progress->is_drawn) fprintf(stderr, "\r\x1b[K");
+    if (progress->is_drawn) screen_write("\r\x1b[K", stderr);
     progress->is_drawn = false;
 }

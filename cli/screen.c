@@ -8,7 +8,9 @@
 #include <unistd.h>
 #include <wchar.h>
 
+#include "common/base/file.h"
 #include "common/base/mem.h"
+#include "common/base/utf8.h"
 
 #define ENTER "\x1b[?1049h\x1b[?25l"     /* the other screen, no cursor */
 #define LEAVE "\x1b[?25h\x1b[?1049l"
@@ -52,14 +54,83 @@ size_t screen_fit(struct text text, size_t columns, size_t *used)
     return at;
 }
 
+/* `has_lines`: their ends and tabs stay. */
+static void append_harmless(struct text_builder *out, struct text text, bool has_lines)
+{
+    char escaped[TEXT_ESCAPED_BYTES];
+    for (size_t at = 0, bytes; at < text.length; at += bytes == 0 ? 1 : bytes) {
+        struct text rest = text_slice(text.data + at, text.length - at);
+        unsigned char first = (unsigned char)rest.data[0];
+        bool is_kept = has_lines && (first == '\n' || first == '\t' || text_starts_with(rest, "\r\n"));
+        bytes = utf8_length(rest.data, rest.data + rest.length);
+        if (text_escape_control(rest, escaped) > 0) text_append_cstr(out, escaped);
+        else if (bytes == 0 || first == 0x7f || (first < ' ' && !is_kept)) text_append_char(out, '?');
+        else text_append(out, text_slice(rest.data, bytes));
+    }
+}
+
 void screen_make_harmless(struct text_builder *line)
 {
-    for (size_t i = 0; i < line->length; i++) {
-        unsigned char byte = (unsigned char)line->data[i];
-        bool is_c1 = byte == 0xc2 && i + 1 < line->length && (unsigned char)line->data[i + 1] < 0xa0;
-        if (byte < 0x20 || byte == 0x7f) line->data[i] = '?';
-        if (is_c1) line->data[i] = line->data[i + 1] = '?';
+    OWNED(text_builder) was = *line;
+    *line = (struct text_builder){ 0 };
+    append_harmless(line, text_builder_view(&was), false);
+}
+
+/* ---- standard output and error, where they are a terminal ---- */
+struct guard {
+    int fd;
+    FILE *file;                              /* NULL: it is none */
+    struct text_builder held;                /* a character of which the rest is still in the file's buffer */
+};
+static struct guard guards[] = { { .fd = STDOUT_FILENO }, { .fd = STDERR_FILENO } };
+
+/* The bytes at the end that the next ones may make a character of, or the end of a line. */
+static size_t unfinished_bytes(struct text text)
+{
+    for (size_t count = 1; count <= 3 && count <= text.length; count++) {
+        unsigned char byte = (unsigned char)text.data[text.length - count];
+        if (byte < 0x80) return count == 1 && byte == '\r';
+        if (byte >= 0xc0) return count < (byte >= 0xf0 ? 4u : byte >= 0xe0 ? 3u : 2u) ? count : 0;
     }
+    return 0;
+}
+
+static ssize_t write_guarded(void *arg, const char *data, size_t length)
+{
+    struct guard *guard = arg;
+    if (!isatty(guard->fd)) return file_write(guard->fd, data, length) ? (ssize_t)length : 0;          /* `perun test` sends it elsewhere */
+    OWNED(text_builder) all = guard->held, shown = { 0 };
+    text_append(&all, text_slice(data, length));
+    size_t whole = all.length - unfinished_bytes(text_builder_view(&all));
+    guard->held = (struct text_builder){ 0 };
+    if (whole < all.length) text_append(&guard->held, text_slice(all.data + whole, all.length - whole));
+    append_harmless(&shown, text_slice(all.data, whole), true);
+    return file_write(guard->fd, shown.data, shown.length) ? (ssize_t)length : 0;
+}
+
+static void guard_file(struct guard *guard, FILE **file, int buffering)
+{
+    if (!isatty(guard->fd)) return;
+    *file = guard->file = fopencookie(guard, "w", (cookie_io_functions_t){ .write = write_guarded });
+    INVARIANT(*file != NULL);
+    (void)setvbuf(*file, NULL, buffering, 0);
+}
+
+void screen_guard(void)
+{
+    guard_file(&guards[0], &stdout, _IOLBF);
+    guard_file(&guards[1], &stderr, _IONBF);
+}
+
+bool screen_is_terminal(FILE *out)
+{
+    return out == guards[0].file || out == guards[1].file;
+}
+
+void screen_write(const char *text, FILE *out)
+{
+    if (!screen_is_terminal(out)) fputs(text, out);
+    else if (fflush(out) == 0) (void)!file_write(guards[out == guards[1].file].fd, text, strlen(text));
 }
 
 size_t screen_width(struct text text)
@@ -94,24 +165,31 @@ static size_t last_column(struct text line)
     return column;
 }
 
+void screen_append_wrapped(struct text_builder *out, struct text line, size_t columns)
+{
+    size_t indent = last_column(line) <= columns / 2 ? last_column(line) : 4, room = columns, end, used;
+    while ((end = screen_fit(line, room, &used)) < line.length && end > 0) {
+        size_t blank = end;
+        while (blank > 0 && line.data[blank] != ' ') blank--;
+        if (text_trim(text_slice(line.data, blank)).length > 0) end = blank;            /* else a word that is longer than the line */
+        text_append_format(out, "%.*s\n%*s", (int)end, line.data, (int)indent, "");
+        line = text_trim(text_slice(line.data + end, line.length - end));
+        room = columns - indent;
+    }
+    text_append_format(out, "%.*s\n", TEXT_ARGS(line));
+}
+
 void screen_print(struct text text, FILE *out)
 {
-    size_t rows, columns, used;
+    size_t rows, columns = SIZE_MAX;
     struct text line;
-    screen_size(&rows, &columns);
+    OWNED(text_builder) lines = { 0 };
+    if (screen_is_terminal(out)) screen_size(&rows, &columns);
     while (text.length > 0) {
         (void)text_cut(text, '\n', &line, &text);
-        size_t indent = last_column(line) <= columns / 2 ? last_column(line) : 4, room = columns, end;
-        while (isatty(fileno(out)) && (end = screen_fit(line, room, &used)) < line.length && end > 0) {
-            size_t blank = end;
-            while (blank > 0 && line.data[blank] != ' ') blank--;
-            if (text_trim(text_slice(line.data, blank)).length > 0) end = blank;        /* else a word that is longer than the line */
-            fprintf(out, "%.*s\n%*s", (int)end, line.data, (int)indent, "");
-            line = text_trim(text_slice(line.data + end, line.length - end));
-            room = columns - indent;
-        }
-        fprintf(out, "%.*s\n", TEXT_ARGS(line));
+        screen_append_wrapped(&lines, line, columns);
     }
+    fputs(text_builder_cstr(&lines), out);
 }
 
 static struct termios former;            /* of the terminal that keys come from */
@@ -143,7 +221,7 @@ void screen_open(void)
         silent.c_cc[VMIN] = silent.c_cc[VTIME] = 0;          /* reading does not wait */
         (void)tcsetattr(STDIN_FILENO, TCSANOW, &silent);
     }
-    fputs(ENTER, stdout);
+    screen_write(ENTER, stdout);
 }
 
 void screen_close(void)
@@ -192,15 +270,15 @@ void screen_draw(struct text picture)
         (void)text_cut(picture, '\n', &line, &picture);
         (void)text_cut(before, '\n', &old, &before);
         text_builder_clear(&new);
-        text_append(&new, text_slice(line.data, screen_fit(line, columns, &used)));
-        screen_make_harmless(&new);
-        append_change(&out, row, old, text_of(text_builder_cstr(&new)));
-        text_append_format(&next, "%s\n", text_builder_cstr(&new));
+        append_harmless(&new, line, false);
+        line = text_slice(text_builder_cstr(&new), screen_fit(text_builder_view(&new), columns, &used));
+        append_change(&out, row, old, line);
+        text_append_format(&next, "%.*s\n", TEXT_ARGS(line));
     }
     text_builder_free(&drawn);
     drawn = next;
     drawn_rows = rows;
     drawn_columns = columns;
-    fputs(text_builder_cstr(&out), stdout);
+    screen_write(text_builder_cstr(&out), stdout);
     fflush(stdout);
 }

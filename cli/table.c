@@ -1,7 +1,5 @@
 #include "cli/table.h"
 
-#include <unistd.h>
-
 #include "cli/screen.h"
 #include "common/base/mem.h"
 
@@ -30,6 +28,7 @@ void table_cell(struct table *table, const char *format, ...)
     va_start(args, format);
     text_append_format_list(&cell, format, args);
     va_end(args);
+    screen_make_harmless(&cell);
     add(table, text_builder_take(&cell));
 }
 
@@ -100,7 +99,7 @@ void table_print(const struct table *table, FILE *out)
     OWNED(text_builder) text = { 0 };
     table_append(table, &text);
     screen_size(&rows, &columns);
-    if (isatty(fileno(out)) && columns < NARROW_COLUMNS && table_rows(table) > 0 && !fits(text_builder_view(&text), columns)) {
+    if (screen_is_terminal(out) && columns < NARROW_COLUMNS && table_rows(table) > 0 && !fits(text_builder_view(&text), columns)) {
         text_builder_clear(&text);
         append_as_lines(table, &text);
     }

@@ -46,10 +46,13 @@ bool log_is_on(enum log_level level)
 /* Appends `source` as JSON string content; stops when `out` is nearly full. */
 static size_t escape_json(char *out, size_t at, size_t size, const char *source, size_t length)
 {
-    for (size_t i = 0; i < length && at + 8 < size; i++) {
+    for (size_t i = 0; i < length && at + TEXT_ESCAPED_BYTES < size;) {
         unsigned char c = (unsigned char)source[i];
-        if (c == '"' || c == '\\' || c < 0x20) at += text_escape_json(out + at, c).length;
+        size_t control_bytes = text_escape_control(text_slice(source + i, length - i), out + at);
+        if (control_bytes > 0) at += strlen(out + at);
+        else if (c == '"' || c == '\\' || c < 0x20) at += text_escape_json(out + at, c).length;
         else out[at++] = (char)c;
+        i += control_bytes > 0 ? control_bytes : 1;
     }
     return at;
 }
@@ -140,10 +143,12 @@ const char *log_quote(const char *value)
 {
     static _Thread_local char ring[4][LOG_QUOTE_BYTES];
     static _Thread_local unsigned next;
+    char escaped[TEXT_ESCAPED_BYTES];
     if (value == NULL) return "-";
     bool is_plain = value[0] != '\0' && strlen(value) < LOG_QUOTE_BYTES;
     for (const unsigned char *c = (const unsigned char *)value; is_plain && *c != '\0'; c++)
-        is_plain = *c > 0x20 && *c != '"' && *c != '\\' && *c != '=' && *c != 0x7f;
+        is_plain = *c > 0x20 && *c != '"' && *c != '\\' && *c != '=' && *c != 0x7f &&
+                   (*c < 0x80 || text_escape_control(text_of((const char *)c), escaped) == 0);
     if (is_plain) return value;
     char *out = ring[next++ % 4];
     size_t at = 0;

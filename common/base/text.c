@@ -249,3 +249,17 @@ struct text text_escape_json(char room[8], unsigned char byte)
     room[1] = letters[byte];
     return text_slice(room, letters[byte] != 0 ? 2 : (size_t)snprintf(room, 8, "\\u%04x", byte));
 }
+
+size_t text_escape_control(struct text source, char escaped[TEXT_ESCAPED_BYTES])
+{
+    static const uint32_t controls[][2] = { { 0x80, 0x9f }, { 0x61c, 0x61c }, { 0x200b, 0x200b }, { 0x200e, 0x200f }, { 0x2028, 0x202e },
+                                            { 0x2060, 0x206f }, { 0xfeff, 0xfeff }, { 0xfff9, 0xfffb }, { 0xe0000, 0xe007f } };
+    uint32_t point;
+    if (source.length == 0 || utf8_length(source.data, source.data + source.length) < 2) return 0;
+    size_t bytes = utf8_decode(source.data, &point), i = 0;
+    while (i < ARRAY_COUNT(controls) && point > controls[i][1]) i++;
+    if (i == ARRAY_COUNT(controls) || point < controls[i][0]) return 0;
+    if (point <= 0xffff) (void)snprintf(escaped, TEXT_ESCAPED_BYTES, "\\u%04x", point);
+    else (void)snprintf(escaped, TEXT_ESCAPED_BYTES, "\\u%04x\\u%04x", (uint16_t)(0xd7c0 + (point >> 10)), 0xdc00 + (point & 0x3ff));
+    return bytes;
+}

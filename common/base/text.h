@@ -83,6 +83,10 @@ uint64_t text_hash(uint64_t seed, struct text source);
 
 /* How JSON writes a byte that must not stand in a string as it is: a quote, a backslash, or one below a space. Lies in `room`. */
 struct text text_escape_json(char room[8], unsigned char byte);
+/* The bytes of the first character if it is a control beyond ASCII, which steers a terminal, turns the direction of writing or hides text; else 0.
+ * `escaped` has it as JSON writes it. The joiners are none: Persian and Indic words need them. */
+#define TEXT_ESCAPED_BYTES 13u
+size_t text_escape_control(struct text source, char escaped[TEXT_ESCAPED_BYTES]);
 
 struct text_builder {         /* owned; zeroed is empty (then data is NULL: use text_builder_cstr) */
     char *data;

@@ -192,8 +192,8 @@ static struct glyph glyph_at(struct text line, size_t at)
 {
     uint32_t length = utf8_length(line.data + at, line.data + line.length);
     unsigned char first = (unsigned char)line.data[at];
-    bool is_c1 = length == 2 && first == 0xc2 && (unsigned char)line.data[at + 1] < 0xa0;
-    bool is_control = length == 0 || first == 0x7f || is_c1 || (first < ' ' && first != '\t');
+    char escaped[TEXT_ESCAPED_BYTES];
+    bool is_control = length == 0 || first == 0x7f || (first < ' ' && first != '\t') || text_escape_control(text_slice(line.data + at, length), escaped) > 0;
     if (is_control) return (struct glyph){ TEXT("\xef\xbf\xbd"), 1, length == 0 ? 1 : length };       /* nothing that steers a terminal */
     uint32_t point;
     (void)utf8_decode(line.data + at, &point);

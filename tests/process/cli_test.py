@@ -11,7 +11,7 @@ import subprocess
 import termios
 import threading
 
-from tests.harness.cluster import binary
+from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import Process, free_port, wait_until
 from tests.process.conftest import deploy_filters, filter_program
@@ -207,22 +207,55 @@ def test_get_lists_everything_in_both_forms(single):
     assert perun(single, "events", "--last", "0").stdout == ""
 
 
+def on_terminal(columns, *argv, exit_code=0):
+    ours, theirs = pty.openpty()
+    fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, columns, 0, 0))
+    command = subprocess.Popen([binary(), *argv], stdin=theirs, stdout=theirs, stderr=theirs)
+    os.close(theirs)
+    text = b""
+    try:
+        while piece := os.read(ours, 65536):
+            text += piece
+    except OSError:                                                     # so ends a terminal
+        pass
+    os.close(ours)
+    assert command.wait(20) == exit_code, text
+    return text.decode().replace("\r\n", "\n")
+
+
+def test_no_text_steers_the_terminal(single, tmp_path):
+    """But words of any script are as they were, and so is all that goes to a pipe."""
+    words, controls, escaped = "炉 می\u200cخواهم ", "\u202e\u2066\u009b\U000e0041", r"\u202e\u2066\u009b\udb40\udc41"
+    server = ["--server", single.peer_urls[0]]
+    single.add_mqtt_connector()
+    program = f'stream A = E.from(mq, topic: "in").to(mq, topic: "out")  # {words}{controls}\n'
+    connector = {"name": "odd", "connector_type": "console", "description": f"{words}{controls}\x1b[2J"}
+    for name, source in (("now", program), ("next", program.replace('"out"', '"other"'))):
+        (tmp_path / name).write_text(json.dumps({"connectors": [connector], "groups": [{"name": "g", "pipelines": [{"name": "p", "source": source}]}]}))
+    assert perun(single, "apply", "-f", str(tmp_path / "now")).returncode == 0
+    event = f'{{"event_type":"E","text":"{(words + controls) * 5000}"}}'                        # more than a buffer, which ends inside a character
+    (tmp_path / "event").write_text(f">in {event}\n")
+    why = ["why", "g", "p", str(tmp_path / "event")]
+    for argv, exit_code in ((["get", "connectors"], 0), (["describe", "connector", "odd"], 0), (["diff", "-f", str(tmp_path / "next")], 6), (why, 0),
+                            (["describe", "group", words + controls], 1), (["trace", "g", words + controls], 1)):
+        text = on_terminal(200, *argv, *server, exit_code=exit_code)
+        assert words + escaped in text and not set(text) & set(controls + "\x1b"), (argv, text[:500])
+    assert on_terminal(200, *why, *server).count(words + escaped) == 5000 and perun(single, *why).stdout == f"out\t{event}\n"
+    assert json.loads(on_terminal(200, "get", "connectors", "-o", "json", *server)) == json.loads(perun(single, "get", "connectors", "-o", "json").stdout)
+    source = Source(single.broker.port, [])
+    with subprocess.Popen([binary(), "trace", "g", "--once", "1", *server], stdout=subprocess.PIPE, text=True) as trace:
+        trace.stdout.readline()
+        source.client.publish("in", f'{{"text":"{words}{controls}"}}', qos=1).wait_for_publish(10)
+        assert words + escaped in trace.stdout.read()
+    source.close()
+    single.api().delete("connectors/a%E2%80%AEb")
+    single.coordinators[0].process.wait_line(r"a\u202eb")
+
+
 def test_a_narrow_terminal_shows_everything(single):
     """Rows as lines, help below its last column, and letters as wide as they are."""
     def shown(columns, *argv):
-        ours, theirs = pty.openpty()
-        fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, columns, 0, 0))
-        command = subprocess.Popen([binary(), *argv, "--server", single.peer_urls[0]], stdin=theirs, stdout=theirs, stderr=theirs)
-        os.close(theirs)
-        text = b""
-        try:
-            while piece := os.read(ours, 65536):
-                text += piece
-        except OSError:                                                 # so ends a terminal
-            pass
-        os.close(ours)
-        assert command.wait(20) == 0
-        return text.decode().replace("\r\n", "\n")
+        return on_terminal(columns, *argv, "--server", single.peer_urls[0])
     mq = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": "1"}}
     wide = [{**mq, "description": "炉子在大厅后面"}, {**mq, "name": "other", "description": "x"}]
     assert perun(single, "apply", "-f", "-", stdin=json.dumps({"connectors": wide})).returncode == 0
@@ -377,3 +410,26 @@ def test_who_cannot_write_says_so_and_who_follows_ends_with_its_reader(single):
     os.close(reader)
     single.api().post("connectors", {"name": "news", "connector_type": "console"})
     assert following.wait(60) == 1
+
+
+def test_every_command_says_what_is_wrong_without_a_server_with_a_wrong_key_and_with_that_of_a_viewer(tmp_path):
+    (tmp_path / "keys").write_text('{"keys":[{"key":"boss","role":"admin"},{"key":"look","role":"viewer"}]}')
+    with Cluster(coordinators=1, workers=2, key="boss", coordinator_flags=["--api-keys", str(tmp_path / "keys")]) as cluster:
+        deploy_filters(cluster, 1)
+        group = {"name": "filters", "pipelines": [{"name": "p0", "source": filter_program("a", "b")}]}
+        assert cluster.api().put("pipeline-groups/filters?wait=9", group).status == 200
+        (tmp_path / "g.json").write_text(json.dumps(group))
+        (tmp_path / "p.vpl").write_text(filter_program("a", "b"))
+        reading = ["diff -f g.json", "explain -f g.json", "doctor", "get pipelines", "describe pipeline filters/p0", "history filters", "members",
+                   "trace filters --for 0.1", "validate p.vpl", "events", "top --interval 0.1"]
+        others = ["apply -f g.json", "deploy -f g.json", "rollback filters", "delete group filters", "drain w1", "migrate filters p0 --to w2",
+                  "release filters p0", "members remove 1", "leader transfer", "backup save copy", "why filters p0 p.vpl", "rebalance"]
+        listed = re.findall(r"^  ([a-z]+) ", perun(None, "--help").stdout.split("client commands:")[1].split("\n\n")[0], re.M)
+        assert {line.split()[0] for line in reading + others} == set(listed) - {"restore"}           # which asks nobody
+        for line in reading + others:
+            argv = [str(tmp_path / word) if word in ("g.json", "p.vpl", "copy") else word for word in line.split()]
+            alone, wrong, viewer = perun(None, *argv), perun(cluster, *argv, "--api-key", "wrong"), perun(cluster, *argv, "--api-key", "look")
+            assert alone.returncode == (2 if line == "doctor" else 3) and "--server or PERUN_SERVER" in alone.stderr, alone
+            assert wrong.returncode == (2 if line == "doctor" else 1) and "--api-key or PERUN_API_KEY" in wrong.stderr, wrong
+            assert viewer.returncode == (line in others or line == "doctor"), viewer                 # it finds that there is one coordinator
+            assert ("use a key with a higher role" in viewer.stderr) == (line in others), viewer

@@ -467,7 +467,7 @@ def test_a_reason_does_not_write_to_the_terminal_what_an_event_says(tmp_path):
     events = '{"event_type":"E","c":"\u009b2J"}\n{"event_type":"\u009b2J"}\n'
     for flags, count in (["--why"], 2), ([], 1):
         said = subprocess.run([binary(), "simulate", *flags, "-p", tmp_path / "p.vpl", "-e", "-"], input=events.encode(), capture_output=True, check=True).stderr
-        assert said.count(b"??2J") == count and b"\xc2\x9b" not in said, said
+        assert said.count(rb"\u009b2J") == count and b"\xc2\x9b" not in said, said
 
 
 # ---- run -------------------------------------------------------------------------------------------------------------------------------
