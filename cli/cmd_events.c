@@ -1,5 +1,6 @@
 /* perun events: the history of the cluster, and with --follow the live stream behind it. */
 
+#include "cli/event_stream.h"
 #include "cli/history.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
@@ -80,75 +81,48 @@ static int print_history(struct client *client, uint64_t *since, uint64_t last)
     return exit_code;
 }
 
-struct stream {
+struct follower {
     struct printer printer;
-    struct text_builder line;
-    bool is_done;
-    int error;
-    unsigned status;
+    bool has_ended;
     uint64_t since;                      /* the last id: it stands with the last of the events that one change brought */
     uint64_t printed, again;             /* events behind it; how many of them come once more */
-    bool has_id;
 };
 
-static void take_line(struct stream *stream)
+static void on_event(void *arg, struct stream_event *event)
 {
-    struct text line = text_builder_view(&stream->line);
-    stream->has_id |= text_starts_with(line, "id:");
-    if (text_starts_with(line, "data:")) {
-        struct json *event = NULL;
-        struct json_error why;
-        if (json_parse(&event, text_trim(text_slice(line.data + 5, line.length - 5)), &why) == 0) {
-            if (stream->again > 0) stream->again--;
-            else print_event(&stream->printer, event);
-            stream->printed++;
-            if (stream->has_id) stream->since = json_u64_or(event, "index", stream->since), stream->printed = 0;
-        }
-        stream->has_id = false;
-        json_free(event);
-    }
-    text_builder_clear(&stream->line);
+    struct follower *follower = arg;
+    if (follower->again > 0) follower->again--;
+    else print_event(&follower->printer, event->data);
+    follower->printed = event->has_id ? 0 : follower->printed + 1;
+    if (event->has_id) follower->since = json_u64_or(event->data, "index", follower->since);
 }
 
-static void on_piece(void *arg, struct text piece)
+static void on_end(void *arg)
 {
-    struct stream *stream = arg;
-    for (size_t i = 0; i < piece.length; i++) {
-        if (piece.data[i] == '\n') take_line(stream);
-        else text_append_char(&stream->line, piece.data[i]);
-    }
-}
-
-static void on_done(void *arg, const struct http_response *response)
-{
-    struct stream *stream = arg;
-    stream->error = response->error;
-    stream->status = response->status;
-    stream->is_done = true;
+    ((struct follower *)arg)->has_ended = true;
 }
 
 /* Follows until interrupted; a broken stream resumes at the next server behind the last event seen. */
 static int follow(struct client *client, uint64_t since)
 {
-    struct stream stream = { .printer = { .client = client }, .since = since };
-    for (size_t failures = 0; failures < client->options->servers.count;) {
+    struct follower follower = { .printer = { .client = client }, .since = since };
+    struct event_stream stream = { .on_event = on_event, .on_end = on_end, .arg = &follower };
+    for (size_t failures = 0; failures < client->options->servers.count; failures = stream.status == 200 ? 0 : failures + 1) {
         char path[64];
-        snprintf(path, sizeof path, "/events/stream?since=%llu", (unsigned long long)stream.since);
-        stream.is_done = stream.has_id = false;
-        stream.again = stream.printed;
-        stream.printed = 0;
-        client_start(client, client->server_at, path, "",
-                     (struct http_call){ .method = HTTP_GET, .timeout_ms = (uint32_t)(client->options->timeout * 1000), .on_piece = on_piece,
-                                         .on_done = on_done, .arg = &stream });
-        while (net_loop_run_until(client->loop, &stream.is_done, 3600000) != 0) {
+        snprintf(path, sizeof path, "/events/stream?since=%llu", (unsigned long long)follower.since);
+        follower.has_ended = false;
+        follower.again += follower.printed;
+        follower.printed = 0;
+        event_stream_open(&stream, client, client->server_at, path);
+        while (net_loop_run_until(client->loop, &follower.has_ended, 3600000) != 0) {
         }
-        text_builder_clear(&stream.line);
-        failures = stream.error == 0 && stream.status == 200 ? 0 : failures + 1;
         client->server_at = (client->server_at + 1) % client->options->servers.count;
     }
-    text_builder_free(&stream.line);
-    fprintf(stderr, "perun: no coordinator streams events any more\n");
-    return EXIT_NO_COORDINATOR;
+    if (stream.status != 0) event_stream_print_refusal(&stream, client);
+    else fprintf(stderr, "perun: no coordinator streams events any more\n");
+    int exit_code = stream.status != 0 ? EXIT_FAILED : EXIT_NO_COORDINATOR;
+    event_stream_close(&stream, client);
+    return exit_code;
 }
 
 static int work(struct client *client, char *const *arguments)

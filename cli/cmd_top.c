@@ -3,8 +3,10 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "cli/event_stream.h"
 #include "cli/picture.h"
 #include "cli/screen.h"
+#include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 
@@ -18,6 +20,14 @@ static const struct option option_rows[] = {
     OPTION_ROW(struct top_options, once, "once", BOOL, "false", "print one picture and end; so it is without a terminal")
 };
 
+static int read_counters(struct rates *rates, struct client *client)
+{
+    OWNED(client_answer) answer = { 0 };
+    int exit_code = client_do(client, HTTP_GET, "/metrics", NULL, &answer);
+    if (exit_code == EXIT_DONE) rates_take(rates, answer.json, clock_monotonic_ms());
+    return exit_code;
+}
+
 /* Rates take two looks at the counters. */
 static int print_once(struct client *client, const struct top_options *options)
 {
@@ -27,12 +37,14 @@ static int print_once(struct client *client, const struct top_options *options)
     struct picture_window window = { .columns = SIZE_MAX, .only = "", .chosen = "" };
     if (isatty(STDOUT_FILENO)) screen_size(&window.rows, &window.columns);
     window.rows = SIZE_MAX;
-    int exit_code = rates_take(&rates, client);
+    int exit_code = read_counters(&rates, client);
     if (exit_code != EXIT_DONE) return exit_code;
-    if (rates.by_name.count > 0) client_pause(client, (uint64_t)(options->interval * 1000));
-    exit_code = picture_take(&picture, &rates, client);
+    if (rates.counted.count > 0) client_pause(client, (uint64_t)(options->interval * 1000));
+    exit_code = read_counters(&rates, client);
+    if (exit_code == EXIT_DONE) exit_code = picture_read(&picture, client);
     if (exit_code != EXIT_DONE) return exit_code;
-    picture_ask_stops(&picture, NULL, client, &window);
+    picture_update(&picture, &rates);
+    picture_ask_stops(&picture, client, &window);
     picture_write(&picture, &window, &out);
     fputs(text_builder_cstr(&out), stdout);
     return EXIT_DONE;
@@ -129,19 +141,67 @@ static void wait_for_next(struct client *client, struct view *view, const struct
     }
 }
 
-/* Replaces what is shown, unless nobody answers: then *reason says why. */
-static void look(struct picture *shown, struct rates *rates, struct client *client, const struct picture_window *window, struct text_builder *reason)
+/* ---- one stream brings the counters, and says when the lists are to be read again ---- */
+#define SILENT_MS 5000u                    /* it brings something each second */
+
+struct live {
+    struct picture picture;
+    struct rates rates;
+    struct event_stream stream;
+    uint64_t applied_index;                /* the state can change without an event */
+    bool has_changed;
+};
+
+static void on_event(void *arg, struct stream_event *event)
+{
+    struct live *live = arg;
+    if (text_is(event->name, "counters")) {
+        uint64_t applied_index = json_u64_or(event->data, "applied_index", 0);
+        live->has_changed |= applied_index != live->applied_index;
+        live->applied_index = applied_index;
+        rates_take(&live->rates, event->data, clock_monotonic_ms());
+        picture_take_memory(&live->picture, json_get(event->data, "workers"));
+    } else if (text_is(event->name, "members")) {
+        live->has_changed |= json_text_or(event->data, "stale_since", NULL) != NULL;
+        picture_take_members(&live->picture, event->data);
+        event->data = NULL;
+    } else {
+        live->has_changed = true;
+    }
+}
+
+/* The stream is opened where the lists came from: reading them finds a coordinator that answers, and if possible knows a leader. */
+static bool keep_up(struct live *live, struct client *client)
+{
+    struct event_stream *stream = &live->stream;
+    bool is_silent = stream->call != NULL && clock_monotonic_ms() > stream->heard_ms + SILENT_MS;
+    bool is_refused = stream->call == NULL && stream->status != 0 && stream->status != 200;
+    if (is_silent || is_refused) client->server_at = (stream->server + 1) % client->options->servers.count;
+    if (stream->call != NULL && !is_silent && !live->has_changed && live->picture.stale_since[0] == '\0') return true;
+    live->has_changed = false;
+    if (picture_read(&live->picture, client) != EXIT_DONE) {
+        live->has_changed = true;
+        return false;
+    }
+    if (is_refused) event_stream_print_refusal(stream, client);
+    if (is_silent || stream->server != client->server_at) event_stream_close(stream, client);
+    if (stream->call == NULL) event_stream_open(stream, client, client->server_at, "/events/stream?counters=true&members=true");
+    return true;
+}
+
+/* What is wrong is said in *reason; if nobody answers, the picture stays as it is. */
+static void look(struct live *live, struct client *client, const struct picture_window *window, struct text_builder *reason)
 {
     char *said = NULL;
     size_t length = 0;
-    struct picture next = { 0 };
+    struct text first, others;
     client->errors = open_memstream(&said, &length);
-    bool is_taken = picture_take(&next, rates, client) == EXIT_DONE;
-    if (is_taken) picture_ask_stops(&next, shown, client, window);
+    if (keep_up(live, client)) {
+        picture_update(&live->picture, &live->rates);
+        picture_ask_stops(&live->picture, client, window);
+    }
     fclose(client->errors);
-    picture_free(is_taken ? shown : &next);
-    if (is_taken) *shown = next;
-    else text_append(reason, text_slice(said, length));
+    if (text_cut(text_slice(said, length), '\n', &first, &others)) screen_append_wrapped(reason, first, window->columns);
     free(said);
 }
 
@@ -176,8 +236,7 @@ static int go_on(const struct client_options *options, struct view *view)
 /* Until somebody types q, or a signal ends it. Without a coordinator the last picture stays, below the reason. */
 static int show(struct client *client, const struct top_options *options)
 {
-    OWNED(rates) rates = { 0 };
-    OWNED(picture) shown = { 0 };
+    struct live live = { .stream = { .on_event = on_event, .arg = &live } };
     struct view view = { 0 };
     screen_open();
     while (!view.is_left) {
@@ -186,14 +245,17 @@ static int show(struct client *client, const struct top_options *options)
         screen_size(&window.rows, &window.columns);
         append_keys(&view, window.columns, &keys);
         window.keys = text_builder_cstr(&keys);
-        if (!view.is_held && !view.has_help) look(&shown, &rates, client, &window, &out);
-        window.rows -= out.length > 0;
+        if (!view.is_held && !view.has_help) look(&live, client, &window, &out);
+        for (size_t i = 0; i < out.length && window.rows > 0; i++) window.rows -= out.data[i] == '\n';
         if (view.has_help) append_help(&out);
-        else picture_write(&shown, &window, &out);
+        else picture_write(&live.picture, &window, &out);
         screen_draw(text_builder_view(&out));
-        wait_for_next(client, &view, &shown, (uint64_t)(options->interval * 1000));
+        wait_for_next(client, &view, &live.picture, (uint64_t)(options->interval * 1000));
     }
     screen_close();
+    event_stream_close(&live.stream, client);
+    picture_free(&live.picture);
+    rates_free(&live.rates);
     client->errors = stderr;
     return view.is_tracing || view.is_moving ? go_on(client->options, &view) : EXIT_DONE;
 }

@@ -5,11 +5,12 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "cli/client.h"
+#include "cli/event_stream.h"
 #include "cli/rates.h"
 #include "cli/screen.h"
 #include "cli/trace_sum.h"
 #include "common/base/clock.h"
+#include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/net/loop.h"
 
@@ -17,6 +18,7 @@
 #define AGAIN_MS 250u                        /* between two tries to open a stream */
 #define SILENT_MS 15000u                     /* a coordinator sends something each second */
 #define MEASURE_MS 1000u                     /* the first line has a rate: all others wait for it */
+#define NAMES_SAID 20u                       /* of the pipelines that there are instead */
 #define WHAT_COLUMNS 46u
 #define TOPIC_COLUMNS 8u                     /* with less room there is none */
 
@@ -24,22 +26,21 @@ struct trace_options {
     struct client_options client;
     char *fate;
     double seconds;
-    uint64_t once, line;
+    uint64_t once, line, offset;
 };
 static const struct option option_rows[] = {
     OPTION_ROW(struct trace_options, fate, "fate", TEXT, NULL, "only these: out, no, skip (not taken), held, rejected, failed; several with commas")
     OPTION_ROW(struct trace_options, line, "operator", U64, "0", "only inputs that end or wait at the operator in this line of the program")
     OPTION_ROW(struct trace_options, seconds, "for", F64, "0", "ends after so many seconds; 0: when it is interrupted")
     OPTION_ROW(struct trace_options, once, "once", U64, "0", "ends after so many inputs were shown")
+    OPTION_ROW(struct trace_options, offset, "offset", U64, "0", "leaves out the first so many pipelines of the group: at most 48 are shown at once")
 };
 
 struct traced {
     struct trace *trace;
     char *name;                              /* with its replica: "px#1" */
-    struct http_client_request *stream;      /* NULL: none is open */
-    size_t server;
-    struct text_builder received;            /* no whole event yet */
-    uint64_t heard_ms;                       /* or it was opened, or has ended */
+    struct event_stream stream;
+    size_t server;                           /* of the next one */
     size_t failures;                         /* of streams in a row, without an event */
     char *worker;                            /* NULL: it has not been seen running */
     uint64_t version, inputs, began_ms;      /* for its first line */
@@ -50,7 +51,7 @@ struct trace {
     const struct trace_options *options;
     const char *group;
     struct traced *pipelines;
-    size_t pipelines_count;
+    size_t pipelines_count, asked_for_count; /* that are traced; with those that are left out */
     struct trace_sum sum;
     struct text_builder lines;               /* not printed yet */
     uint64_t shown, began_ms;
@@ -83,18 +84,33 @@ static int find_pipelines(struct trace *trace, const char *wanted)
     int exit_code = client_do(trace->client, HTTP_GET, text_builder_cstr(&path), NULL, &group);
     if (exit_code != EXIT_DONE) return exit_code;
     const struct json *placements = json_get(group.json, "placements");
-    trace->pipelines = mem_zalloc_array(json_count(placements) + 1, sizeof *trace->pipelines);
+    trace->pipelines = mem_zalloc_array(LIMIT_TRACE_PIPELINES_MAX, sizeof *trace->pipelines);
+    trace->asked_for_count = 0;
     text_builder_clear(&path);
+    size_t count = 0;
     for (const struct json *placement = json_first(placements); placement != NULL; placement = json_next(placement)) {
         const char *name = json_text_or(placement, "pipeline_name", "");
-        text_append_format(&path, "%s%s", path.length == 0 ? "" : ", ", name);
-        if (is_asked_for(name, wanted))
+        if (count++ < NAMES_SAID) text_append_format(&path, "%s%s", path.length == 0 ? "" : ", ", name);
+        if (is_asked_for(name, wanted) && trace->asked_for_count++ >= trace->options->offset && trace->pipelines_count < LIMIT_TRACE_PIPELINES_MAX)
             trace->pipelines[trace->pipelines_count++] = (struct traced){ .trace = trace, .name = mem_strdup(name), .server = trace->client->server_at };
     }
     if (trace->pipelines_count > 0) return EXIT_DONE;
-    fprintf(stderr, "perun trace: there is no pipeline '%s' in '%s', but %s\n", wanted == NULL ? "" : wanted, trace->group,
-            path.length == 0 ? "none" : path.data);
+    if (count > NAMES_SAID) text_append_format(&path, " and %zu more: 'perun get pipelines' lists them", count - NAMES_SAID);
+    if (trace->asked_for_count > 0) fprintf(stderr, "perun trace: --offset leaves out all pipelines: it must be less than %zu\n", trace->asked_for_count);
+    else fprintf(stderr, "perun trace: there is no pipeline '%s' in '%s', but %s\n", wanted == NULL ? "" : wanted, trace->group,
+                 path.length == 0 ? "none" : path.data);
     return EXIT_FAILED;
+}
+
+/* In front of all lines, and again behind them. */
+static void say_left_out(const struct trace *trace, FILE *out)
+{
+    uint64_t first = trace->options->offset, end = first + LIMIT_TRACE_PIPELINES_MAX;
+    if (trace->asked_for_count <= first || (first == 0 && trace->asked_for_count <= end)) return;
+    fprintf(out, "only pipelines %" PRIu64 " to %" PRIu64 " of %zu are traced", first + 1, end < trace->asked_for_count ? end : trace->asked_for_count,
+            trace->asked_for_count);
+    if (end < trace->asked_for_count) fprintf(out, ": `--offset %" PRIu64 "` shows the next ones, `perun trace %s PIPELINE` any one", end, trace->group);
+    fputc('\n', out);
 }
 
 /* ---- lines ---- */
@@ -124,7 +140,8 @@ static void print_lines(struct trace *trace, bool is_last)
         if (is_last || clock_monotonic_ms() > traced->began_ms + MEASURE_MS + 2 * LOOK_MS) introduce(traced);
         else must_wait = true;
     }
-    if (!must_wait) fputs(text_builder_cstr(&trace->lines), stdout);
+    if (!must_wait && client_is_json_output(trace->client)) fputs(text_builder_cstr(&trace->lines), stdout);
+    else if (!must_wait) screen_write(text_builder_cstr(&trace->lines), stdout);
     if (!must_wait) text_builder_clear(&trace->lines);
     command_flush();
 }
@@ -221,6 +238,7 @@ static void print_sum(const struct trace *trace, bool is_running)
     if (sum->inputs == 0 && is_running) puts("nothing came: does anybody publish on the topics that stand in `.from`?");
     trace_sum_each_reason(sum, print_harmless);
     if (sum->explained < sum->inputs && sum->rules.count > 0) printf("the reasons are of a sample of %" PRIu64 " inputs\n", sum->explained);
+    say_left_out(trace, stdout);
     if (trace->has_gap) puts("a worker or coordinator fell silent: what came there last may be missing here");
 }
 
@@ -237,9 +255,13 @@ static void take_place(struct traced *traced, const struct json *place)
     traced->is_interrupted = false;
 }
 
-static void take_event(struct traced *traced, struct text event, const struct json *data)
+static void on_event(void *arg, struct stream_event *taken)
 {
+    struct traced *traced = arg;
     struct trace *trace = traced->trace;
+    struct text event = taken->name;
+    const struct json *data = taken->data;
+    traced->failures = 0;
     if (trace->is_over || (text_is(event, "input") && has_enough(trace))) return;
     if (client_is_json_output(trace->client)) add_json(traced, event, data);
     else if (text_is(event, "input")) add_input(traced, data);
@@ -256,56 +278,30 @@ static void take_event(struct traced *traced, struct text event, const struct js
     trace->is_over = has_enough(trace) && json_u64_or(data, "shown", 0) > 0;              /* the last ones are counted now */
 }
 
-/* "event: NAME\ndata: JSON\n\n". An error is no such thing, and stays until the stream has ended. */
-static void on_piece(void *arg, struct text piece)
-{
-    struct traced *traced = arg;
-    struct text_builder *received = &traced->received;
-    char *end;
-    text_append(received, piece);
-    while (text_starts_with(text_builder_view(received), "event: ") && (end = memmem(received->data, received->length, "\n\n", 2)) != NULL) {
-        struct text event, source;
-        struct json *data = NULL;
-        struct json_error why;
-        size_t length = (size_t)(end - received->data) + 2;
-        (void)text_cut(text_slice(received->data + strlen("event: "), length - strlen("event: ")), '\n', &event, &source);
-        if (text_starts_with(source, "data:") && json_parse(&data, text_slice(source.data + 5, source.length - 5), &why) == 0) take_event(traced, event, data);
-        json_free(data);
-        memmove(received->data, received->data + length, received->length - length);
-        received->length -= length;
-        traced->heard_ms = clock_monotonic_ms();
-        traced->failures = 0;
-    }
-}
-
-static void fail(struct traced *traced, unsigned status)
+static void fail(struct traced *traced)
 {
     struct trace *trace = traced->trace;
-    struct client_answer answer = { .status = status };
-    struct json_error why;
-    if (json_parse(&answer.json, text_builder_view(&traced->received), &why) != 0) answer.json = NULL;
+    unsigned status = traced->stream.status;
     if (status == 200) fputs("perun trace: this coordinator is of an earlier version; use the perun of that version, or another --server\n", stderr);
-    else client_print_error(trace->client, &answer, NULL);
+    else event_stream_print_refusal(&traced->stream, trace->client);
     if (status == 503 && trace->pipelines_count > 1) fputs("perun trace: each pipeline takes a stream: name one of them\n", stderr);
-    json_free(answer.json);
     trace->exit_code = EXIT_FAILED;
     trace->is_over = true;
 }
 
-static void on_done(void *arg, const struct http_response *response)
+static void on_end(void *arg)
 {
     struct traced *traced = arg;
     struct trace *trace = traced->trace;
     size_t servers = trace->client->options->servers.count;
-    bool is_refused = response->error == 0 && (response->status != 200 || traced->failures > 0), is_last = traced->failures >= servers;
-    traced->stream = NULL;
-    traced->heard_ms = clock_monotonic_ms();
+    unsigned status = traced->stream.status;
+    bool is_refused = status != 0 && !traced->stream.has_events, is_last = traced->failures >= servers;
     traced->server = (traced->server + 1) % servers;
     if (trace->is_over || trace->is_other) return;
-    if (is_refused && response->status == 404) {
+    if (is_refused && status == 404) {
         trace->is_other = true;
-    } else if (is_refused && (response->status == 200 ? traced->received.length > 0 : response->status != 503 || is_last)) {
-        fail(traced, response->status);
+    } else if (is_refused && (status == 200 ? traced->stream.received.length > 0 : status != 503 || is_last)) {
+        fail(traced);
     } else if (!is_refused && !traced->is_interrupted) {
         say(traced, NULL, "the coordinator does not answer; trying %s", servers > 1 ? "the others" : "again");
         trace->has_gap = traced->is_interrupted = true;
@@ -319,26 +315,20 @@ static void open_stream(struct traced *traced)
     client_append_pipeline(&path, trace->group, traced->name);
     text_append_format(&path, "/trace?operator=%" PRIu64 "%s", trace->options->line, trace->options->fate == NULL ? "" : "&fate=");
     if (trace->options->fate != NULL) client_append_segment(&path, trace->options->fate);
-    text_builder_clear(&traced->received);
     traced->failures++;                                      /* until the first event */
-    traced->heard_ms = clock_monotonic_ms();
-    traced->stream = client_start(trace->client, traced->server, text_builder_cstr(&path), "",
-                                  (struct http_call){ .method = HTTP_GET, .timeout_ms = (uint32_t)(trace->client->options->timeout * 1000),
-                                                      .on_piece = on_piece, .on_done = on_done, .arg = traced });
+    traced->stream = (struct event_stream){ .on_event = on_event, .on_end = on_end, .arg = traced, .received = traced->stream.received };
+    event_stream_open(&traced->stream, trace->client, traced->server, text_builder_cstr(&path));
 }
 
 /* Returns whether one of them ran at the end. */
 static bool close_streams(struct trace *trace)
 {
     bool is_running = false;
+    for (size_t i = 0; i < trace->pipelines_count; i++) event_stream_close(&trace->pipelines[i].stream, trace->client);
     print_lines(trace, true);
-    for (size_t i = 0; i < trace->pipelines_count; i++)
-        if (trace->pipelines[i].stream != NULL) http_client_cancel(trace->pipelines[i].stream);
     for (size_t i = 0; i < trace->pipelines_count; i++) {
         struct traced *traced = &trace->pipelines[i];
-        while (traced->stream != NULL) client_pause(trace->client, 1);
         is_running |= traced->is_running;
-        text_builder_free(&traced->received);
         free(traced->name);
         free(traced->worker);
     }
@@ -353,10 +343,10 @@ static void follow(struct trace *trace)
     while (!trace->is_over && !trace->is_other) {
         uint64_t now_ms = clock_monotonic_ms();
         for (struct traced *traced = trace->pipelines; traced < trace->pipelines + trace->pipelines_count; traced++)
-            if (traced->stream == NULL && now_ms >= traced->heard_ms + AGAIN_MS) open_stream(traced);
+            if (traced->stream.call == NULL && now_ms >= traced->stream.heard_ms + AGAIN_MS) open_stream(traced);
         client_pause(trace->client, LOOK_MS);
         for (struct traced *traced = trace->pipelines; traced < trace->pipelines + trace->pipelines_count; traced++)
-            if (traced->stream != NULL && traced->failures == 0 && now_ms > traced->heard_ms + SILENT_MS) http_client_cancel(traced->stream);
+            if (traced->stream.call != NULL && traced->failures == 0 && now_ms > traced->stream.heard_ms + SILENT_MS) http_client_cancel(traced->stream.call);
         print_lines(trace, false);
         trace->is_over |= trace->options->seconds > 0 && (double)(clock_monotonic_ms() - trace->began_ms) >= trace->options->seconds * 1000;
     }
@@ -375,6 +365,7 @@ static int work(struct client *client, char *const *arguments)
     while (trace.exit_code == EXIT_DONE && !trace.is_over) {
         trace.is_other = false;
         trace.exit_code = find_pipelines(&trace, arguments[1]);
+        if (trace.exit_code == EXIT_DONE) say_left_out(&trace, client_is_json_output(client) ? stderr : stdout);
         if (trace.exit_code == EXIT_DONE) follow(&trace);
         is_running = close_streams(&trace);
     }

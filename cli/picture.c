@@ -17,7 +17,7 @@ static void add_worker(void *arg, const struct json *w)
     picture->workers = mem_realloc_array(picture->workers, picture->workers_count + 1, sizeof *picture->workers);
     picture->workers[picture->workers_count++] = (struct picture_worker){
         .id = mem_strdup(id), .status = mem_strdup(status), .since = mem_strdup(json_text_or(w, "status_since", "")),
-        .is_lost = strcmp(status, "unhealthy") == 0 || strcmp(status, "dead") == 0, .in = rates_of(picture->rates, id).in,
+        .is_lost = strcmp(status, "unhealthy") == 0 || strcmp(status, "dead") == 0,
         .pipelines = json_u64_or(w, "pipelines_running", 0), .pipelines_max = json_u64_or(w, "max_pipelines", 0),
         .memory_bytes = json_u64_or(w, "memory_used_bytes", 0) };
 }
@@ -29,11 +29,13 @@ static int compare_workers(const void *a, const void *b)
     return left->in != right->in ? (left->in < right->in ? 1 : -1) : strcmp(left->id, right->id);
 }
 
+static bool is_recent_loss(const struct json *event) { return event != NULL && news_age_ms(json_text_or(event, "at", "")) <= LOSS_MS; }
+
 static int add_loss(struct picture *picture, struct client *client)
 {
     int exit_code = client_do(client, HTTP_GET, "/events?kind=worker_lost&last=1", NULL, &picture->last_loss);
     const struct json *event = json_first(json_get(picture->last_loss.json, "events"));
-    if (exit_code != EXIT_DONE || event == NULL || news_age_ms(json_text_or(event, "at", "")) > LOSS_MS) return exit_code;
+    if (exit_code != EXIT_DONE || !is_recent_loss(event)) return exit_code;
     uint64_t since = json_u64_or(event, "index", 1) - 1;
     picture->loss.event = event;
     return history_each(client, &since, 0, NULL, news_count_move, &picture->loss);
@@ -68,22 +70,32 @@ static int compare_pipelines(const void *a, const void *b)
 
 static void add_pipelines(struct picture *picture)
 {
-    struct map moved = { 0 };
-    find_moved(picture, &moved);
     for (const struct json *group = json_first(json_get(picture->topology.json, "groups")); group != NULL; group = json_next(group)) {
         const struct json *pipelines = json_get(group, "pipelines");
         picture->pipelines = mem_realloc_array(picture->pipelines, picture->pipelines_count + json_count(pipelines) + 1, sizeof *picture->pipelines);
         for (const struct json *p = json_first(pipelines); p != NULL; p = json_next(p)) {
             struct text_builder name = { 0 };
             text_append_format(&name, "%s/%s", json_text_or(group, "group_name", ""), json_text_or(p, "name", ""));
-            char *path = text_builder_take(&name);
             picture->running += strcmp(json_text_or(p, "status", ""), "Running") == 0;
-            picture->pipelines[picture->pipelines_count++] = (struct picture_pipeline){
-                .path = path, .json = p, .state = state_of(p, map_get_cstr(&moved, path) != NULL), .rate = rates_of(picture->rates, path) };
+            picture->pipelines[picture->pipelines_count++] = (struct picture_pipeline){ .path = text_builder_take(&name), .json = p };
         }
     }
-    if (picture->pipelines_count > 0) qsort(picture->pipelines, picture->pipelines_count, sizeof *picture->pipelines, compare_pipelines);
-    map_free(&moved);
+}
+
+/* What stops the inputs of a pipeline stays known as long as that is as it was. */
+static void keep_stops(struct picture *picture, const struct picture *before)
+{
+    struct map known = { 0 };
+    for (size_t i = 0; i < before->pipelines_count; i++)
+        if (before->pipelines[i].stopped_by != NULL) (void)map_put_cstr(&known, before->pipelines[i].path, &before->pipelines[i]);
+    for (size_t i = 0; i < picture->pipelines_count; i++) {
+        struct picture_pipeline *pipeline = &picture->pipelines[i];
+        const struct picture_pipeline *was = map_get_cstr(&known, pipeline->path);
+        if (was == NULL || !json_equal(was->json, pipeline->json)) continue;
+        pipeline->stopped_by = mem_strdup(was->stopped_by);
+        pipeline->stopped_count = was->stopped_count;
+    }
+    map_free(&known);
 }
 
 bool picture_is_wanted(const struct picture_pipeline *pipeline, const char *only)
@@ -91,21 +103,77 @@ bool picture_is_wanted(const struct picture_pipeline *pipeline, const char *only
     return strstr(pipeline->path, only) != NULL || strcmp(json_text_or(pipeline->json, "worker_id", ""), only) == 0;
 }
 
-int picture_take(struct picture *picture, struct rates *rates, struct client *client)
+/* ---- all of it ---- */
+int picture_read(struct picture *picture, struct client *client)
 {
-    picture->rates = rates;
-    int exit_code = rates_take(rates, client);
-    if (exit_code == EXIT_DONE) exit_code = client_do(client, HTTP_GET, "/members", NULL, &picture->members);
-    if (exit_code == EXIT_DONE) exit_code = client_do(client, HTTP_GET, "/topology", NULL, &picture->topology);
-    if (exit_code == EXIT_DONE) exit_code = client_do(client, HTTP_GET, "/events?last=" NEWS_AMONG, NULL, &picture->events);
-    if (exit_code == EXIT_DONE) exit_code = client_each(client, "/workers", "workers", add_worker, picture);
-    if (exit_code == EXIT_DONE) exit_code = add_loss(picture, client);
-    if (exit_code != EXIT_DONE) return exit_code;
-    if (picture->workers_count > 0) qsort(picture->workers, picture->workers_count, sizeof *picture->workers, compare_workers);
-    add_pipelines(picture);
-    (void)snprintf(picture->stale_since, sizeof picture->stale_since, "%s", client->stale_since);
-    picture->at_ms = clock_wall_ms();
+    struct picture next = { 0 };
+    int exit_code = client_do(client, HTTP_GET, "/members", NULL, &next.members);
+    if (exit_code == EXIT_DONE) exit_code = client_do(client, HTTP_GET, "/topology", NULL, &next.topology);
+    if (exit_code == EXIT_DONE) exit_code = client_do(client, HTTP_GET, "/events?last=" NEWS_AMONG, NULL, &next.events);
+    if (exit_code == EXIT_DONE) exit_code = client_each(client, "/workers", "workers", add_worker, &next);
+    if (exit_code == EXIT_DONE) exit_code = add_loss(&next, client);
+    if (exit_code != EXIT_DONE) {
+        picture_free(&next);
+        return exit_code;
+    }
+    add_pipelines(&next);
+    keep_stops(&next, picture);
+    (void)snprintf(next.stale_since, sizeof next.stale_since, "%s", client->stale_since);
+    picture_free(picture);
+    *picture = next;
     return EXIT_DONE;
+}
+
+void picture_take_members(struct picture *picture, struct json *members)
+{
+    client_answer_free(&picture->members);
+    picture->members = (struct client_answer){ .json = members };
+}
+
+static void find_workers(const struct picture *picture, struct map *by_id)
+{
+    for (size_t i = 0; i < picture->workers_count; i++) (void)map_put_cstr(by_id, picture->workers[i].id, &picture->workers[i]);
+}
+
+void picture_take_memory(struct picture *picture, const struct json *workers)
+{
+    OWNED(map) by_id = { 0 };
+    find_workers(picture, &by_id);
+    for (const struct json *w = json_first(workers); w != NULL; w = json_next(w)) {
+        struct picture_worker *worker = map_get_cstr(&by_id, json_text_or(w, "id", ""));
+        if (worker != NULL) worker->memory_bytes = json_u64_or(w, "memory_used_bytes", 0);
+    }
+}
+
+static void add_rate(struct rate *to, struct rate rate)
+{
+    to->in += rate.in;
+    to->out += rate.out;
+    to->lost += rate.lost;
+    to->rejected += rate.rejected;
+    to->repeated += rate.repeated;
+}
+
+void picture_update(struct picture *picture, const struct rates *rates)
+{
+    OWNED(map) moved = { 0 }, workers = { 0 };
+    find_moved(picture, &moved);
+    find_workers(picture, &workers);
+    picture->all = (struct rate){ 0 };
+    for (size_t i = 0; i < picture->workers_count; i++) picture->workers[i].in = 0;
+    for (struct picture_pipeline *pipeline = picture->pipelines; pipeline != NULL && pipeline < picture->pipelines + picture->pipelines_count; pipeline++) {
+        const char *id = json_text_or(pipeline->json, "worker_id", "");
+        struct picture_worker *worker = map_get_cstr(&workers, id);
+        pipeline->state = state_of(pipeline->json, map_get_cstr(&moved, pipeline->path) != NULL);
+        pipeline->rate = rates_of(rates, pipeline->path, id);
+        add_rate(&picture->all, pipeline->rate);
+        if (worker != NULL) worker->in += pipeline->rate.in;
+    }
+    if (picture->pipelines_count > 0) qsort(picture->pipelines, picture->pipelines_count, sizeof *picture->pipelines, compare_pipelines);
+    if (picture->workers_count > 0) qsort(picture->workers, picture->workers_count, sizeof *picture->workers, compare_workers);
+    if (!is_recent_loss(picture->loss.event)) picture->loss.event = NULL;
+    picture->has_rates = rates_are_known(rates);
+    picture->at_ms = clock_wall_ms();
 }
 
 /* ---- what stops their inputs ---- */
@@ -132,23 +200,20 @@ static void ask_stop(struct picture_pipeline *pipeline, struct client *client)
     char *group = mem_strndup(pipeline->path, strcspn(pipeline->path, "/"));
     client_append_pipeline(&path, group, json_text_or(pipeline->json, "name", ""));
     free(group);
-    if (client_call(client, HTTP_GET, text_builder_cstr(&path), NULL, &answer) == EXIT_DONE && json_is(json_get(answer.json, "operators"), JSON_ARRAY))
-        mem_replace(&pipeline->stopped_by, stopper_of(json_get(answer.json, "operators")));
+    if (client_call(client, HTTP_GET, text_builder_cstr(&path), NULL, &answer) != EXIT_DONE || !json_is(json_get(answer.json, "operators"), JSON_ARRAY)) return;
+    mem_replace(&pipeline->stopped_by, stopper_of(json_get(answer.json, "operators")));
+    pipeline->stopped_count = pipeline->rate.filtered_count;
 }
 
-void picture_ask_stops(struct picture *picture, const struct picture *before, struct client *client, const struct picture_window *window)
+void picture_ask_stops(struct picture *picture, struct client *client, const struct picture_window *window)
 {
-    struct map known = { 0 };
     uint64_t until_ms = clock_monotonic_ms() + STOPS_MS;
-    for (size_t i = 0; before != NULL && i < before->pipelines_count; i++)
-        if (before->pipelines[i].stopped_by != NULL) (void)map_put_cstr(&known, before->pipelines[i].path, before->pipelines[i].stopped_by);
     for (size_t i = 0, row = 0; i < picture->pipelines_count && window->columns >= PICTURE_NARROW_COLUMNS; i++) {
         struct picture_pipeline *pipeline = &picture->pipelines[i];
-        mem_replace(&pipeline->stopped_by, map_get_cstr(&known, pipeline->path));
         bool is_seen = picture_is_wanted(pipeline, window->only) && row++ < window->rows;
-        if (is_seen && pipeline->rate.filtered > 0 && clock_monotonic_ms() < until_ms) ask_stop(pipeline, client);
+        bool is_known = pipeline->rate.filtered_count >= pipeline->stopped_count && pipeline->rate.filtered_count < 2 * pipeline->stopped_count;
+        if (is_seen && !is_known && pipeline->rate.filtered > 0 && clock_monotonic_ms() < until_ms) ask_stop(pipeline, client);
     }
-    map_free(&known);
 }
 
 void picture_free(struct picture *picture)

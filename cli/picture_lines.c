@@ -61,7 +61,7 @@ static bool put_right(struct lines *l, const char *text)
 
 static void put_rate(struct lines *l, double rate, int columns)
 {
-    if (rates_are_known(l->picture->rates)) text_append_format(&l->line, " %*.*f", columns - 1, rates_decimals(rate), rate);
+    if (l->picture->has_rates) text_append_format(&l->line, " %*.*f", columns - 1, rates_decimals(rate), rate);
     else text_append_format(&l->line, "%*s", columns, "-");
 }
 
@@ -69,19 +69,18 @@ static void put_rate(struct lines *l, double rate, int columns)
 static void put_sentence(struct lines *l)
 {
     const struct picture *p = l->picture;
-    const struct rates *rates = p->rates;
     const char *verb = p->stale_since[0] == '\0' ? "run" : "ran";
     char now[CLOCK_RFC3339_BYTES], both[80] = "", with_time[100];
     clock_format_rfc3339((int64_t)p->at_ms, now);
     if (l->is_narrow) {
         text_append_format(&l->line, "perun  %zu of %zu %s  ", p->running, p->pipelines_count, verb);
-        (void)snprintf(both, sizeof both, "  in %.0f/s  lost %" PRIu64, rates->all.in, rates->lost);
-        if (rates_are_known(rates) && l->line.length + strlen(both) <= l->window->columns) text_append_cstr(&l->line, both);
-        else text_append_format(&l->line, "lost %" PRIu64, rates->lost);
+        (void)snprintf(both, sizeof both, "  in %.0f/s  lost %" PRIu64, p->all.in, p->all.lost);
+        if (p->has_rates && l->line.length + strlen(both) <= l->window->columns) text_append_cstr(&l->line, both);
+        else text_append_format(&l->line, "lost %" PRIu64, p->all.lost);
     } else {
         text_append_format(&l->line, "perun   %zu of %zu pipelines %s   lost %" PRIu64 "   rejected %" PRIu64 "   doubled %" PRIu64, p->running,
-                           p->pipelines_count, verb, rates->lost, rates->rejected, rates->repeated);
-        if (rates_are_known(rates)) (void)snprintf(both, sizeof both, "in %.0f/s  out %.0f/s", rates->all.in, rates->all.out);
+                           p->pipelines_count, verb, p->all.lost, p->all.rejected, p->all.repeated);
+        if (p->has_rates) (void)snprintf(both, sizeof both, "in %.0f/s  out %.0f/s", p->all.in, p->all.out);
         (void)snprintf(with_time, sizeof with_time, "%s  %.8s", both, now + 11);
         if (!put_right(l, with_time)) (void)put_right(l, both);
     }
@@ -159,7 +158,7 @@ static void put_bar(struct lines *l, double share, size_t cells)
 
 static void put_worker(struct lines *l, const struct picture_worker *worker)
 {
-    double all = l->picture->rates->all.in, mebibytes = (double)worker->memory_bytes / (1 << 20);
+    double all = l->picture->all.in, mebibytes = (double)worker->memory_bytes / (1 << 20);
     const char *gap = l->is_narrow ? " " : "  ";
     char pipelines[48];
     if (worker->is_lost) {
@@ -293,7 +292,7 @@ void picture_write(const struct picture *picture, const struct picture_window *w
     size_t rows = less(window->rows, window->keys == NULL ? 0 : l.is_narrow ? 1 : 2), head = 2;       /* of each table: a blank line and its header */
     for (size_t i = 0; i < picture->workers_count; i++) l.worker_columns = greater(l.worker_columns, screen_width(text_of(picture->workers[i].id)) + 1);
     l.worker_columns = smaller(l.worker_columns, window->columns / 3);
-    if (picture->rates != NULL) {
+    if (picture->at_ms != 0) {
         put_sentence(&l);
         put_problems(&l);
         put_coordinators(&l);

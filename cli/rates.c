@@ -1,99 +1,44 @@
 #include "cli/rates.h"
 
-#include "common/base/clock.h"
 #include "common/base/mem.h"
 
-static void append_name(struct text_builder *out, const struct json *row)
-{
-    text_builder_clear(out);
-    text_append_format(out, "%s/%s", json_text_or(row, "group", ""), json_text_or(row, "pipeline_name", ""));
-}
-
-struct begin {                               /* the oldest row of a pipeline from which it has counted on to the newest */
-    const struct json *row;
-    uint64_t at_ms;
+struct counts {
+    uint64_t in, out, filtered;
+};
+struct counted {                             /* of one pipeline */
+    char *worker;
+    size_t first;                            /* the sample from which it has counted on: it begins with 0 where it begins anew */
+    struct counts samples[RATES_SAMPLES];
+    uint64_t lost, rejected, repeated;
 };
 
-/* It counts from 0 again where it has begun anew. The caller owns the result: one for each row of the newest sample. */
-static struct begin *find_begins(const struct rates *rates, const struct json *now)
+static void take_row(struct rates *rates, const struct json *row)
 {
-    OWNED(text_builder) name = { 0 };
-    struct map by_name = { 0 };
-    struct begin *begins = mem_zalloc_array((size_t)json_count(now) + 1, sizeof *begins), *next = begins;
-    for (size_t age = 0; age < RATES_SAMPLES && age < rates->count; age++) {
-        size_t at = (rates->count - 1 - age) % RATES_SAMPLES;
-        for (const struct json *row = json_first(json_get(rates->samples[at].json, "pipelines")); row != NULL; row = json_next(row)) {
-            append_name(&name, row);
-            if (age == 0) (void)map_put_cstr(&by_name, text_builder_cstr(&name), next++);
-            struct begin *begin = map_get_cstr(&by_name, text_builder_cstr(&name));
-            if (begin == NULL) continue;
-            bool is_same = json_equal(json_get(row, "worker_id"), json_get(begin->row, "worker_id")) &&
-                           json_u64_or(row, "events_in", 0) <= json_u64_or(begin->row, "events_in", 0);
-            if (age == 0 || is_same) *begin = (struct begin){ row, rates->at_ms[at] };
-        }
+    OWNED(text_builder) path = { 0 };
+    const char *worker = json_text_or(row, "worker_id", "");
+    struct counts now = { json_u64_or(row, "events_in", 0), json_u64_or(row, "events_out", 0), json_u64_or(row, "events_filtered", 0) };
+    text_append_format(&path, "%s/%s", json_text_or(row, "group", ""), json_text_or(row, "pipeline_name", ""));
+    struct counted *counted = map_get(&rates->counted, text_builder_view(&path));
+    if (counted == NULL) (void)map_put(&rates->counted, text_builder_view(&path), counted = mem_zalloc(sizeof *counted));
+    struct counts *sample = &counted->samples[rates->count % RATES_SAMPLES];
+    if (counted->worker == NULL || strcmp(counted->worker, worker) != 0 || now.in < sample->in) {
+        mem_replace(&counted->worker, worker);
+        counted->first = rates->count;
     }
-    map_free(&by_name);
-    return begins;
+    *sample = now;
+    counted->lost = json_u64_or(row, "missing", 0) + json_u64_or(row, "unaccounted", 0) + json_u64_or(row, "lost", 0);
+    counted->repeated = json_u64_or(row, "repeated", 0);
+    counted->rejected = json_u64_or(row, "rejected", 0);
 }
 
-static double per_second(const struct begin *begin, const struct json *now, const char *counter, uint64_t now_ms)
+void rates_take(struct rates *rates, const struct json *sample, uint64_t now_ms)
 {
-    uint64_t old = json_u64_or(begin->row, counter, 0), new = json_u64_or(now, counter, 0);
-    return now_ms == begin->at_ms || new < old ? 0 : (double)(new - old) * 1000 / (double)(now_ms - begin->at_ms);
-}
-
-static void add(struct rate *to, struct rate rate)
-{
-    to->in += rate.in;
-    to->out += rate.out;
-}
-
-static void compute(struct rates *rates, const struct json *now, uint64_t now_ms)
-{
-    OWNED(text_builder) name = { 0 };
-    struct begin *begins = find_begins(rates, now), *next = begins;
-    size_t used = 0;
-    rates->items = mem_zalloc_array(2 * (size_t)json_count(now), sizeof *rates->items);          /* at most one worker for each pipeline */
-    for (const struct json *row = json_first(now); row != NULL; row = json_next(row)) {
-        const char *worker = json_text_or(row, "worker_id", "");
-        append_name(&name, row);
-        const struct begin *former = next++;
-        struct rate *own = &rates->items[used++], *of_worker = map_get_cstr(&rates->by_name, worker);
-        *own = (struct rate){ per_second(former, row, "events_in", now_ms), per_second(former, row, "events_out", now_ms),
-                              per_second(former, row, "events_filtered", now_ms) };
-        (void)map_put_cstr(&rates->by_name, text_builder_cstr(&name), own);
-        if (of_worker == NULL) (void)map_put_cstr(&rates->by_name, worker, of_worker = &rates->items[used++]);
-        add(of_worker, *own);
-        add(&rates->all, *own);
-        rates->lost += json_u64_or(row, "missing", 0) + json_u64_or(row, "unaccounted", 0) + json_u64_or(row, "lost", 0);
-        rates->repeated += json_u64_or(row, "repeated", 0);
-        rates->rejected += json_u64_or(row, "rejected", 0);
+    MAP_EACH(entry, &rates->counted) {
+        struct counted *counted = entry->value;
+        counted->samples[rates->count % RATES_SAMPLES] = counted->samples[(rates->count - 1) % RATES_SAMPLES];
     }
-    free(begins);
-}
-
-static void forget(struct rates *rates)
-{
-    free(rates->items);
-    map_free(&rates->by_name);
-    rates->items = NULL;
-    rates->by_name = (struct map){ 0 };
-    rates->all = (struct rate){ 0 };
-    rates->lost = rates->rejected = rates->repeated = 0;
-}
-
-int rates_take(struct rates *rates, struct client *client)
-{
-    struct client_answer answer = { 0 };
-    int exit_code = client_do(client, HTTP_GET, "/metrics", NULL, &answer);
-    if (exit_code != EXIT_DONE) return exit_code;
-    size_t at = rates->count++ % RATES_SAMPLES;
-    client_answer_free(&rates->samples[at]);
-    rates->samples[at] = answer;
-    rates->at_ms[at] = clock_monotonic_ms();
-    forget(rates);
-    compute(rates, json_get(answer.json, "pipelines"), rates->at_ms[at]);
-    return EXIT_DONE;
+    for (const struct json *row = json_first(json_get(sample, "pipelines")); row != NULL; row = json_next(row)) take_row(rates, row);
+    rates->at_ms[rates->count++ % RATES_SAMPLES] = now_ms;
 }
 
 bool rates_are_known(const struct rates *rates)
@@ -101,14 +46,28 @@ bool rates_are_known(const struct rates *rates)
     return rates->count > 1;
 }
 
-struct rate rates_of(const struct rates *rates, const char *name)
+static double per_second(uint64_t old, uint64_t new, uint64_t passed_ms)
 {
-    const struct rate *found = map_get_cstr(&rates->by_name, name);
-    return found == NULL ? (struct rate){ 0 } : *found;
+    return passed_ms == 0 || new < old ? 0 : (double)(new - old) * 1000 / (double)passed_ms;
+}
+
+struct rate rates_of(const struct rates *rates, const char *path, const char *worker)
+{
+    const struct counted *counted = map_get_cstr(&rates->counted, path);
+    if (counted == NULL || strcmp(counted->worker, worker) != 0) return (struct rate){ 0 };
+    size_t first = (rates->count - counted->first > RATES_SAMPLES ? rates->count : counted->first) % RATES_SAMPLES, last = (rates->count - 1) % RATES_SAMPLES;
+    struct counts old = counted->samples[first], new = counted->samples[last];
+    uint64_t passed_ms = rates->at_ms[last] - rates->at_ms[first];
+    return (struct rate){ per_second(old.in, new.in, passed_ms), per_second(old.out, new.out, passed_ms), per_second(old.filtered, new.filtered, passed_ms),
+                          new.filtered, counted->lost, counted->rejected, counted->repeated };
 }
 
 void rates_free(struct rates *rates)
 {
-    forget(rates);
-    for (size_t i = 0; i < RATES_SAMPLES; i++) client_answer_free(&rates->samples[i]);
+    MAP_EACH(entry, &rates->counted) {
+        struct counted *counted = entry->value;
+        free(counted->worker);
+        free(counted);
+    }
+    map_free(&rates->counted);
 }

@@ -10,11 +10,13 @@ import struct
 import subprocess
 import termios
 
+import pytest
+
 from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import wait_until
 from tests.process.cli_test import perun
-from tests.process.conftest import deploy_filters, filter_program, read_until
+from tests.process.conftest import GRACE, deploy_filters, filter_program, read_until
 
 LEFT = b"\x1b[?25h\x1b[?1049l"                                         # the shell's screen is back
 PIECE = re.compile(r"\x1b\[(\d+);(\d+)H|\x1b\[([?\d]*[A-Za-z])|([^\x1b])")
@@ -27,8 +29,8 @@ class Top:
         self.ours, self.theirs = pty.openpty()
         fcntl.ioctl(self.theirs, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
         self.settings = termios.tcgetattr(self.theirs)
-        self.child = subprocess.Popen([binary(), "top", "--interval", "0.2", "--server", cluster.peer_urls[0]], stdin=self.theirs, stdout=self.theirs,
-                                      stderr=self.theirs, env={"LC_ALL": locale})
+        self.child = subprocess.Popen([binary(), "top", "--interval", "0.2", "--server", ",".join(cluster.peer_urls)], stdin=self.theirs,
+                                      stdout=self.theirs, stderr=self.theirs, env={"LC_ALL": locale})
         self.cells = [[" "] * columns for _ in range(rows)]
         self.decoder, self.unread, self.written, self.row, self.column = codecs.getincrementaldecoder("utf-8")(), "", "", 0, 0
 
@@ -154,4 +156,37 @@ def test_it_draws_what_fits(single):
         top.type("\x1b[B" * 31)
         top.shows("g/p29 <")
         single.coordinators[0].process.terminate()
-        top.shows(r"\Aperun: no coordinator reachable.*\nperun   30 of 31 pipelines r")        # the last picture stays
+        top.shows(r"\Aperun: no coordinator reachable.*\n.* names them\nperun   30 of 31 pipelines r")        # the last picture stays
+
+
+def lists_read(coordinator):
+    found = re.findall(r'^perun_http_requests_total\{method="GET",route="/api/v1/cluster/(?:topology|workers|members|metrics|events)".*\} (\d+)$',
+                       coordinator.api.get("/metrics").body.decode(), re.M)
+    assert found
+    return sum(map(int, found))
+
+
+def test_it_reads_lists_only_when_something_has_changed_and_goes_on_at_another_coordinator():
+    with Cluster(coordinators=3, workers=1, coordinator_flags=GRACE) as cluster:
+        deploy_filters(cluster, 1)
+        source = Source(cluster.broker.port, [])
+
+        def reject(count):
+            source.client.publish("in/0", "no JSON", qos=1).wait_for_publish(10)
+            top.shows(f"rejected {count} ")
+        with Top(cluster, 24, 100) as top:
+            top.shows(r"1 of 1 pipelines run.* in 0/s")
+            counts = iter(range(1, 10))
+            for count in counts:                             # the last steps of the deployment may still be written
+                before = lists_read(cluster.coordinators[0])
+                reject(count)
+                if lists_read(cluster.coordinators[0]) == before:
+                    break
+            else:
+                pytest.fail("it reads lists for each picture")
+            deploy_homeless(cluster)
+            top.shows("1 of 2 pipelines run")
+            cluster.coordinators[0].kill()
+            top.shows(r"\Aperun   1 of 2 (.*\n)*Coordinators  1 [A-Z]+ .*none may fail")
+            reject(next(counts))
+        source.close()

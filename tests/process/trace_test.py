@@ -13,10 +13,11 @@ import urllib.request
 import pytest
 
 from tests.harness.cluster import Cluster, binary
+from tests.harness.http import Api
 from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
 from tests.process.cli_test import perun
-from tests.process.conftest import read_until
+from tests.process.conftest import deploy_filters, read_until
 from tests.process.state_test import deploy, place
 
 PROGRAM = """stream Hot = Reading.from(mq, topic: "in/+")
@@ -336,3 +337,81 @@ def test_what_begins_a_sequence_or_waits_in_a_join_is_held():
             assert "held: T: sequence waits for more; J: join waits for more" in first and "out: out/t" in second
             assert "held: T: no step of the sequence waits for it; J: join waits for more" in third
         source.close()
+
+
+def test_of_a_big_group_it_says_which_pipelines_it_shows(single):
+    deploy_filters(single, 49)
+    names = [p["pipeline_name"] for p in single.api().get("pipeline-groups/filters").json["placements"]]
+    more = "only pipelines 1 to 48 of 49 are traced: `--offset 48` shows the next ones, `perun trace filters PIPELINE` any one"
+    for offset, said in ((0, more), (1, "only pipelines 2 to 49 of 49 are traced"), (48, "only pipelines 49 to 49 of 49 are traced")):
+        with Tracing(single, "filters", "--offset", str(offset)) as trace:
+            first, *others = trace.lines(1 + len(names[offset:][:48]))
+            assert first == said and sorted(line.split()[0] for line in others) == sorted(f"filters/{name}" for name in names[offset:][:48])
+            assert trace.end()[-1] == said
+    assert "--offset leaves out all pipelines: it must be less than 49" in perun(single, "trace", "filters", "--offset", "49").stderr
+    assert perun(single, "trace", "filters", "q").stderr.endswith(f"{names[19]} and 29 more: 'perun get pipelines' lists them\n")
+
+
+def test_the_traces_of_a_thread_take_together_what_one_may():
+    """A condition that is not true is evaluated at least twice for its explanation."""
+    program = ('fn long(n):\n    var s = 0\n    for i in 0..100:\n        for k in 0..n:\n            s := s + k\n    s\n'
+               'stream A = Reading.from(mq, topic: "in/+").where(long(n) < 0).to(mq, topic: "out")\n')
+    pipelines, inputs = 16, 10
+    with Cluster(coordinators=1, workers=1) as cluster:
+        cluster.add_mqtt_connector()
+        group = {"name": "g", "pipelines": [{"name": f"p{n}", "source": program} for n in range(pipelines)]}
+        ids = [p["pipeline_id"] for p in cluster.api().post("pipeline-groups?wait=9", group).json["placements"]]
+        source, worker = Source(cluster.broker.port, []), cluster.workers[0]
+
+        def traces():
+            return [worker.api.get(f"{each}/trace").json for each in ids]
+
+        def processor_s():
+            return time.clock_gettime(~worker.process.pid << 3 | 2)          # clock_getcpuclockid(3)
+        with Tracing(cluster, "g") as trace:
+            trace.lines(pipelines)
+            traces()                                         # each knows of all others now
+            began, used = time.monotonic(), processor_s()
+            publish(source, ['{"n":300}'] * inputs)
+            wait_until(lambda: all(each["fates"]["no"] == inputs for each in traces()), 60, "all inputs to be taken")
+            passed, used, explained = time.monotonic() - began, processor_s() - used, [each["count"] for each in traces()]
+        source.close()
+    cost = 2 * used / (pipelines * inputs + 2 * sum(explained))
+    assert min(explained) > 0 and (sum(explained) - pipelines) * cost <= 0.03 * (passed + 1), (explained, cost, passed)        # a second may be spent ahead
+
+
+@pytest.mark.parametrize("rest, payload, cause", [
+    ('to(mq, topic: "out/${dev.id}")', {}, "a value for the topic of its output is missing or null: dev.id"),
+    ('to(mq, topic: "out/${dev}")', {"dev": [1]}, "a value for the topic of its output is an array or a map: dev"),
+    ('to(mq, topic: "out/${dev}/${dev}")', {"dev": "x" * 40000}, "the topic of its output is too long, or not valid"),
+    ('emit(a: dev, b: dev).to(mq, topic: "out")', {"dev": "x" * 600000}, "its output is too large"),
+    ('where(deep(n) < 0).to(mq, topic: "out")', {"n": 99}, "calls are nested too deep; A: deep(n) < 0 "),
+    ('where(wide(n) < 0).to(mq, topic: "out")', {"n": 25}, "it takes too many steps; A: ")], ids=["null", "array", "topic", "size", "calls", "steps"])
+def test_what_has_failed_has_its_cause(tmp_path, rest, payload, cause):
+    functions = "fn deep(n): if n > 0 then deep(n - 1) + 1 else 0\nfn wide(n): if n > 0 then wide(n - 1) + wide(n - 1) else 1\n"
+    said, = simulated(tmp_path, f'{functions}stream A = Reading.from(mq, topic: "in/+").{rest}\n', [json.dumps(payload)])
+    assert said.startswith(f"failed: A: {cause}"), said
+
+
+def test_a_viewer_learns_why_an_input_has_failed_and_gets_nothing_from_the_worker(tmp_path):
+    (tmp_path / "keys").write_text('{"keys":[{"key":"secret","role":"admin"},{"key":"look","role":"viewer"}]}')
+    with Cluster(coordinators=1, workers=1, key="secret", coordinator_flags=["--api-keys", str(tmp_path / "keys")]) as cluster:
+        deploy(cluster, FILTER.replace("out/hot", "out/${dev}"))
+        source = Source(cluster.broker.port, [])
+        cause = "Hot: a value for the topic of its output is missing or null: dev"
+        with Tracing(cluster, "g", "--api-key", "look", "--once", "1") as trace:
+            trace.lines(1)
+            publish(source, ['{"celsius":99,"ok":true}'])
+            shown, topic, _, summed = trace.lines(4)
+            assert (shown[14:], topic.strip(), summed) == (f"failed: {cause}", "in/1", f"    1          {cause}")
+        source.close()
+        placement = Api(cluster.peer_urls[0], "look").get("pipelines/g/p")
+        assert b"secret" not in placement.body + Api(cluster.peer_urls[0], "look").get("workers").body
+        for route in ("logs", "trace"):
+            assert Api(cluster.workers[0].url, "look").get(f"/api/v1/pipelines/{placement.json['pipeline_id']}/{route}").status == 401
+
+
+def test_why_names_the_pipeline_in_what_it_says_of_its_program(single):
+    deploy(single, FILTER + "stream Lost = Nothing.where(x > 1)\n")
+    said = perun(single, "why", "g", "p", "-", stdin="").stderr
+    assert said.startswith("g/p:4:15: warning W031"), said

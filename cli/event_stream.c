@@ -1,0 +1,77 @@
+#include "cli/event_stream.h"
+
+#include "common/base/clock.h"
+#include "common/base/limits.h"
+
+/* "id: 7\nevent: NAME\ndata: JSON", or a comment. */
+static void take_block(struct event_stream *stream, struct text block)
+{
+    struct stream_event event = { .name = TEXT("") };
+    struct json_error why;
+    while (block.length > 0) {
+        struct text line, field, value;
+        (void)text_cut(block, '\n', &line, &block);
+        (void)text_cut(line, ':', &field, &value);
+        event.has_id |= text_is(field, "id");
+        if (text_is(field, "event")) event.name = text_trim(value);
+        if (text_is(field, "data") && event.data == NULL && json_parse_bounded(&event.data, value, LIMIT_JSON_NODES_BATCH_MAX, &why) != 0) event.data = NULL;
+    }
+    stream->heard_ms = clock_monotonic_ms();
+    if (event.data == NULL) return;
+    stream->has_events = true;
+    stream->on_event(stream->arg, &event);
+    json_free(event.data);
+}
+
+static void on_piece(void *arg, struct text piece)
+{
+    struct event_stream *stream = arg;
+    struct text_builder *received = &stream->received;
+    size_t taken = 0, from = received->length == 0 ? 0 : received->length - 1;
+    if (piece.length == 0) return;
+    text_append(received, piece);
+    for (const char *end; (end = memmem(received->data + from, received->length - from, "\n\n", 2)) != NULL; from = taken) {
+        take_block(stream, text_slice(received->data + taken, (size_t)(end - received->data) - taken));
+        taken = (size_t)(end - received->data) + 2;
+    }
+    memmove(received->data, received->data + taken, received->length - taken + 1);          /* with its 0 */
+    received->length -= taken;
+}
+
+static void on_done(void *arg, const struct http_response *response)
+{
+    struct event_stream *stream = arg;
+    stream->call = NULL;
+    stream->status = response->error == 0 ? response->status : 0;
+    stream->heard_ms = clock_monotonic_ms();
+    if (stream->on_end != NULL) stream->on_end(stream->arg);
+}
+
+void event_stream_open(struct event_stream *stream, struct client *client, size_t server, const char *path)
+{
+    text_builder_clear(&stream->received);
+    stream->server = server;
+    stream->heard_ms = clock_monotonic_ms();
+    stream->has_events = false;
+    stream->status = 0;
+    stream->call = client_start(client, server, path, "", (struct http_call){ .method = HTTP_GET, .timeout_ms = (uint32_t)(client->options->timeout * 1000),
+                                                                              .on_piece = on_piece, .on_done = on_done, .arg = stream });
+}
+
+void event_stream_print_refusal(const struct event_stream *stream, const struct client *client)
+{
+    OWNED(client_answer) answer = { .status = stream->status };
+    struct json_error why;
+    if (json_parse(&answer.json, text_builder_view(&stream->received), &why) != 0) answer.json = NULL;
+    client_print_error(client, &answer, NULL);
+}
+
+void event_stream_close(struct event_stream *stream, struct client *client)
+{
+    void (*on_end)(void *arg) = stream->on_end;
+    stream->on_end = NULL;
+    if (stream->call != NULL) http_client_cancel(stream->call);
+    while (stream->call != NULL) client_pause(client, 1);
+    stream->on_end = on_end;
+    text_builder_free(&stream->received);
+}
