@@ -107,6 +107,22 @@ def plain(text):
     return [re.sub(r"\d+(\.\d+)?", "0", re.sub(r" +", " ", line)).strip() for line in text.strip().split("\n")]
 
 
+def test_the_program_of_the_readme_is_checked_simulated_and_tested_as_it_is(single, tmp_path):
+    typed = dict(typed_with_answers("".join(BLOCK.findall(read(ROOT / "README.md")))))
+    hot = '{"event_type":"SensorReading","sensor":7,"temperature":71.5}'
+    (tmp_path / "hot.vpl").write_text(typed["cat hot.vpl"])
+    (tmp_path / "hot.evt").write_text(f">sensors/7/reading {hot}\n")
+
+    def perun(line):
+        return subprocess.run([binary(), *line.split()], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+    assert perun("check hot.vpl").returncode == 0 and perun("simulate -p hot.vpl -e hot.evt").stdout == f"{hot}\n"
+    assert perun("test --update hot.vpl").returncode == 0 and hot in (tmp_path / "hot.out").read_text()
+    with_cluster = f"test hot.vpl --server {single.peer_urls[0]}"
+    assert perun(with_cluster).returncode == 1               # it has no such connector
+    single.add_mqtt_connector("plant")
+    assert perun(with_cluster).returncode == 0
+
+
 def test_five_minutes_by_hand(tmp_path):
     """The README in one shell, typed by somebody who is not faster than the cluster."""
     text = read(ROOT / "README.md").split("## Five minutes by hand\n")[1].split("\n## ")[0]
