@@ -15,7 +15,6 @@ FUNCTION_LINES_MAX = 60
 FILE_LINES_MAX = 1000
 LINE_LENGTH_MAX = 160
 PAGE_COLUMNS_MAX = 120
-WIDE_PAGES = {"docs/guarantees.md"}
 
 # Who may include whom: the diagram of the architecture. A folder may always include itself.
 LAYERS = {
@@ -216,11 +215,12 @@ def check_readmes():
 
 def check_pages():
     """Of what users read. Tables that a program writes are as wide as what it found."""
-    for page in ["README.md", "docker/README.md", "deploy/README.md", "deploy/k8s/README.md", *(f"docs/{p.name}" for p in ROOT.glob("docs/*.md"))]:
+    documents = [p.relative_to(ROOT).as_posix() for p in ROOT.glob("docs/**/*.md")]
+    for page in ["README.md", "docker/README.md", "deploy/README.md", "deploy/k8s/README.md", *documents]:
         text = (ROOT / page).read_text()
         is_written = re.search(r"(Generated|is written) by `", text[:300])
         for number, line in enumerate(text.split("\n"), 1):
-            if len(line) > PAGE_COLUMNS_MAX and not (is_written and line.startswith("|")) and page not in WIDE_PAGES:
+            if len(line) > PAGE_COLUMNS_MAX and not (is_written and line.startswith("|")):
                 find(page, number, f"longer than {PAGE_COLUMNS_MAX} characters")
 
 
