@@ -295,7 +295,7 @@ static void on_end(void *arg)
     struct trace *trace = traced->trace;
     size_t servers = trace->client->options->servers.count;
     unsigned status = traced->stream.status;
-    bool is_refused = status != 0 && !traced->stream.has_events, is_last = traced->failures >= servers;
+    bool is_refused = status != 0 && !traced->stream.has_events, is_last = traced->failures > servers;          /* twice: one may just be closing */
     traced->server = (traced->server + 1) % servers;
     if (trace->is_over || trace->is_other) return;
     if (is_refused && status == 404) {

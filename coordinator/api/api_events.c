@@ -8,7 +8,6 @@
 
 #define STREAM_COMMENT_MS 15000u
 #define STREAM_COUNTERS_MS 1000u
-#define STREAM_MEMORY_EVERY 10u         /* so many `counters` */
 #define STREAM_ANSWER_MS 3000u          /* of a worker */
 
 static uint64_t last_index(const struct control *control)
@@ -120,7 +119,6 @@ struct stream {
     struct request *req;
     uint64_t sent_index;
     uint64_t sent_revision;            /* of the telemetry */
-    uint64_t counters_sent;
     struct net_timer *comment, *counters, *members, *operators;
     bool awaits_members;
     const char *group, *pipeline;      /* whose operators are wanted */
@@ -144,14 +142,16 @@ static void stream_free(void *state)
 /* A key leaves as many places free as it holds, so one that takes all it can get leaves half to the others. False: req is answered. */
 static bool take_place(struct request *req)
 {
-    uint32_t held = 0, free_count = 2 * LIMIT_STREAMS_MAX - req->api->streams_count;
+    uint32_t held = 0, all = 0;
     LIST_EACH(node, &req->api->requests) {
         const struct request *other = container_of(node, struct request, node);
-        held += other->is_stream && strcmp(other->actor, req->actor) == 0;
+        if (!other->is_stream || other->http == NULL) continue;          /* a trace outlives its reader for a moment */
+        all++;
+        held += strcmp(other->actor, req->actor) == 0;
     }
-    if (held >= free_count) {
+    if (all + held >= 2 * LIMIT_STREAMS_MAX) {
         request_fail(req, 503, "overloaded", "Too many streams are open here, %u with the key '%s' and %u with others: close a trace or a dashboard, "
-                     "or ask another coordinator", held, req->actor, req->api->streams_count - held);
+                     "or ask another coordinator", held, req->actor, all - held);
         return false;
     }
     req->api->streams_count++;
@@ -232,11 +232,13 @@ static void on_comment(void *arg)
     http_stream_send(stream->req->http, TEXT(": still here\n\n"));
 }
 
-static void put_memory(struct json_writer *w, const struct backend *backend)
+static void put_memory(struct json_writer *w, const struct backend *backend, uint64_t since)
 {
     json_field_array(w, "workers");
     MAP_EACH(entry, &backend_control(backend)->workers) {
         const struct worker *worker = entry->value;
+        const struct telemetry_worker *told = telemetry_worker(backend->telemetry, worker->id);
+        if (told == NULL || told->memory_revision <= since) continue;
         json_begin_object(w);
         json_field_cstr(w, "id", worker->id);
         telemetry_put_memory(w, backend->telemetry, worker->id);
@@ -256,7 +258,7 @@ static void on_counters(void *arg)
     json_begin_object(&w);
     json_field_u64(&w, "applied_index", backend_status(backend).applied_index);
     api_put_metrics(&w, backend, stream->sent_revision);
-    if (stream->counters_sent++ % STREAM_MEMORY_EVERY == 0) put_memory(&w, backend);
+    put_memory(&w, backend, stream->sent_revision);
     json_end_object(&w);
     text_append_cstr(&piece, "\n\n");
     stream->sent_revision = backend->telemetry->revision;

@@ -127,6 +127,7 @@ void telemetry_told(struct telemetry *telemetry, const char *worker_id, uint32_t
 void telemetry_memory(struct telemetry *telemetry, const char *worker_id, uint64_t used_bytes, uint64_t limit_bytes)
 {
     struct telemetry_worker *worker = worker_of(telemetry, worker_id);
+    if (worker->memory_used_bytes != used_bytes || worker->memory_limit_bytes != limit_bytes) worker->memory_revision = ++telemetry->revision;
     worker->memory_used_bytes = used_bytes;
     worker->memory_limit_bytes = limit_bytes;
 }

@@ -19,12 +19,13 @@ struct telemetry_worker {
     uint64_t events_processed;
     uint32_t pipelines_running;
     uint64_t memory_used_bytes, memory_limit_bytes;      /* as in its heartbeat */
+    uint64_t memory_revision;          /* of the telemetry when these changed last */
     struct map rows;                   /* "group/pipeline" -> struct telemetry_row */
 };
 
 struct telemetry {                     /* zeroed is empty */
     struct map workers;                /* id -> struct telemetry_worker */
-    uint64_t revision;                 /* grows with each change of a row */
+    uint64_t revision;                 /* grows with each change of a row, or of a worker's memory */
     uint64_t sampled_total;
     uint64_t sampled_at_ms;
     double events_per_second;

@@ -228,15 +228,16 @@ def test_counters_come_each_second_and_only_those_that_have_changed(fresh, joine
 
     def count(**events_in):
         rows = [{"pipeline_name": name, "group": "grp", "events_in": n, "events_out": 0, "connector_health": []} for name, n in events_in.items()]
-        worker.send({"type": "Heartbeat", "events_processed": 1, "pipelines_running": 2, "pipeline_metrics": rows})
+        worker.send({"type": "Heartbeat", "events_processed": 1, "pipelines_running": 2, "pipeline_metrics": rows, "memory_used_bytes": 7})
         wait_until(lambda: {p["pipeline_name"]: p["events_in"] for p in coordinator.api.get("metrics").json["pipelines"]} == events_in, 10, "the counters")
     count(px=1, py=1)
     connection, response = open_stream(coordinator.api, "?counters=true")
     _, kind, first = read_events(response, 1)[0]
     assert kind == "counters" and first == {"applied_index": coordinator.api.get("/raft/metrics").json["last_applied"]["index"],
                                             "pipelines": coordinator.api.get("metrics").json["pipelines"],
-                                            "workers": [{"id": "w-1", "memory_used_bytes": 0, "memory_limit_bytes": 0}]}
-    assert len(first["pipelines"]) == 2 and read_events(response, 1)[0][2]["pipelines"] == []
+                                            "workers": [{"id": "w-1", "memory_used_bytes": 7, "memory_limit_bytes": 0}]}
+    second = read_events(response, 1)[0][2]
+    assert len(first["pipelines"]) == 2 and second["pipelines"] == second["workers"] == []
     count(px=1, py=2)
     changed = wait_until(lambda: read_events(response, 1)[0][2]["pipelines"], 10, "the change")
     assert [(p["pipeline_name"], p["events_in"]) for p in changed] == [("py", 2)]

@@ -415,3 +415,13 @@ def test_why_names_the_pipeline_in_what_it_says_of_its_program(single):
     deploy(single, FILTER + "stream Lost = Nothing.where(x > 1)\n")
     said = perun(single, "why", "g", "p", "-", stdin="").stderr
     assert said.startswith("g/p:4:15: warning W031"), said
+
+
+def test_who_has_no_stream_left_is_told_why(single):
+    deploy(single, FILTER)
+    others = [urllib.request.urlopen(f"{single.peer_urls[0]}/api/v1/cluster/events/stream", timeout=60) for _ in range(64)]
+    for argv in (["trace", "g"], ["events", "--follow"]):
+        done = perun(single, *argv)
+        assert done.returncode == 1 and "64 with the key 'anonymous' and 0 with others: close a trace" in done.stderr, done
+    for other in others:
+        other.close()
