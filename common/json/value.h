@@ -90,6 +90,7 @@ void json_field_u64(struct json_writer *w, const char *key, uint64_t value);
 void json_field_f64(struct json_writer *w, const char *key, double value);
 void json_field_text(struct json_writer *w, const char *key, struct text value);
 void json_field_cstr(struct json_writer *w, const char *key, const char *value);
+void json_field_sentence(struct json_writer *w, const char *key, const char *value);      /* for people: ESC is the six characters \u001b */
 void json_field_time(struct json_writer *w, const char *key, uint64_t wall_ms);
 void json_field_raw(struct json_writer *w, const char *key, struct text json);
 void json_field_value(struct json_writer *w, const char *key, const struct json *value);

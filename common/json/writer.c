@@ -262,6 +262,19 @@ void json_field_array(struct json_writer *w, const char *key)
     json_begin_array(w);
 }
 
+/* JSON escapes them, too, but who reads it prints the characters themselves, and a terminal obeys those. */
+void json_field_sentence(struct json_writer *w, const char *key, const char *value)
+{
+    OWNED(text_builder) shown = { 0 };
+    for (const unsigned char *at = (const unsigned char *)value; *at != 0; at++) {
+        bool is_c1 = at[0] == 0xc2 && at[1] >= 0x80 && at[1] < 0xa0;
+        at += is_c1;
+        if (is_c1 || *at < 0x20 || *at == 0x7f) text_append_format(&shown, "\\u%04x", *at);
+        else text_append_char(&shown, (char)*at);
+    }
+    json_field_cstr(w, key, text_builder_cstr(&shown));
+}
+
 void json_put_diag(struct json_writer *w, const struct diag *diag, const char *where, const char *name)
 {
     json_begin_object(w);
@@ -270,8 +283,8 @@ void json_put_diag(struct json_writer *w, const struct diag *diag, const char *w
     json_field_u64(w, "line", diag->line);
     json_field_u64(w, "column", diag->column);
     if (diag->end_column != 0) json_field_u64(w, "end_column", diag->end_column);
-    json_field_cstr(w, "message", diag->message);
-    if (diag->hint != NULL) json_field_cstr(w, "hint", diag->hint);
+    json_field_sentence(w, "message", diag->message);
+    if (diag->hint != NULL) json_field_sentence(w, "hint", diag->hint);
     if (diag->fix.length > 0) {
         json_put_key(w, "fix");
         json_begin_object(w);

@@ -82,14 +82,23 @@ static bool offer_names(struct nearest *nearest, const char *names)
     }
     return false;
 }
+static bool is_repeated(const struct http_request *request, struct text name, struct text rest)
+{
+    struct text other;
+    while (http_request_query_next(request, &rest, &other))
+        if (text_equal(name, other)) return true;
+    return false;
+}
+
 int api_query_check(const struct http_request *request, const struct api_route *route, const char *also, struct text_builder *why)
 {
     struct text rest = http_request_query_text(request), name;
     while (route->query != NULL && http_request_query_next(request, &rest, &name)) {
         struct nearest nearest = nearest_start(name);
-        if (offer_names(&nearest, route->query) || offer_names(&nearest, also)) continue;
-        text_append_format(why, "%.*s is no parameter here", (int)(name.length < 64 ? name.length : 64), name.data);
-        nearest_append(&nearest, "", why);
+        bool is_known = offer_names(&nearest, route->query) || offer_names(&nearest, also);
+        if (is_known && !is_repeated(request, name, rest)) continue;
+        text_append_format(why, "%.*s %s", TEXT_ARGS(text_prefix(name, 64)), is_known ? "is there twice: give it once" : "is no parameter here");
+        if (!is_known) nearest_append(&nearest, "", why);
         return ERR_INVALID;
     }
     return 0;
@@ -203,7 +212,7 @@ void api_append_error(struct text_builder *out, const char *message, const char 
 {
     struct json_writer w = json_writer_of(out);
     json_begin_object(&w);
-    json_field_cstr(&w, "error", message);
+    json_field_sentence(&w, "error", message);
     json_field_cstr(&w, "code", code);
     json_field_cstr(&w, "request_id", request_id);
     text_append_cstr(out, extra);

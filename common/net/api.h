@@ -37,7 +37,7 @@ struct api_match {
 enum api_found api_route_find(const struct api_route *routes, size_t routes_count, enum http_method method, struct text path,
                               struct api_match *out);
 
-/* A misspelt parameter would change nothing, silently: ERR_INVALID with a sentence that has the nearest name. `also`: further known ones. */
+/* A misspelt or repeated parameter would change nothing, silently: ERR_INVALID with a sentence that has the nearest name. `also`: further known ones. */
 MUST_CHECK int api_query_check(const struct http_request *request, const struct api_route *route, const char *also, struct text_builder *why);
 
 /* ---- keys ---- */

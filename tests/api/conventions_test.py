@@ -178,3 +178,12 @@ def test_an_unknown_query_parameter_is_refused_with_the_nearest(api, path, why):
 
 def test_probes_may_add_what_they_like_and_empty_pairs_are_none(api):
     assert api.get("/health?t=1").status == 200 and api.get("/metrics?t=1").status == 200 and api.get("workers?&limit=5&").status == 200
+
+
+def test_errors_echo_no_control_characters(api):
+    sent = "a%1B%5B2J%07%7F%C2%9Bz"
+    for answer in api.get(f"pipeline-groups/{sent}"), api.get(f"workers/{sent}"), api.get(f"workers?{sent}=1"):
+        assert r"a\u001b[2J\u0007\u007f\u009bz" in answer.json["error"], answer
+    assert r"a\u001bz" in api.post("pipeline-groups", {"a\x1bz": 1}).json["error"]
+    said = api.post("validate", {"source": 'import "a\x1b\x9bz"\nstream A = B.to(x\x9b)'}).json["diagnostics"]
+    assert said and all((d["message"] + d.get("hint", "")).isprintable() for d in said), said
