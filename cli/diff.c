@@ -121,22 +121,12 @@ static void append_workers(struct text_builder *out, const struct json *placemen
 struct group_diff {
     const struct json *before, *after;       /* specs; `before` NULL: there is no such group */
     const struct json *running, *planned;    /* placements */
-    const struct json *diagnostics;          /* of the plan */
+    const struct json *plan;                 /* the coordinator says what changes, and here it is put into words; NULL: it cannot say yet */
     struct text_builder out;
     bool has_changes;
 };
 
-/* It remembers something, and no warning says that one of its streams forgets. */
-static bool keeps_state(const struct group_diff *diff, const char *pipeline)
-{
-    bool keeps = false;
-    for (const struct json *p = json_first(diff->running); p != NULL; p = json_next(p)) keeps |= is_of(p, pipeline) && json_bool_or(p, "has_state", false);
-    for (const struct json *d = json_first(diff->diagnostics); d != NULL; d = json_next(d))
-        keeps &= strcmp(json_text_or(d, "pipeline", ""), pipeline) != 0 || strstr(json_text_or(d, "message", ""), "begins anew") == NULL;
-    return keeps && diff->planned != NULL;
-}
-
-static void append_effect(struct group_diff *diff, const char *pipeline)
+static void append_effect(struct group_diff *diff, const char *pipeline, const struct json *effect)
 {
     OWNED(text_builder) from = { 0 }, to = { 0 };
     append_workers(&from, diff->running, pipeline);
@@ -145,7 +135,17 @@ static void append_effect(struct group_diff *diff, const char *pipeline)
     if (strcmp(after, NO_WORKER) == 0) text_append_cstr(&diff->out, "waits for a worker that fits");
     else if (strcmp(before, after) == 0 || strcmp(before, NO_WORKER) == 0) text_append_format(&diff->out, "starts anew on %s", after);
     else text_append_format(&diff->out, "moves from %s to %s", before, after);
-    if (keeps_state(diff, pipeline)) text_append_cstr(&diff->out, "; its streams keep what they remember");
+    const char *kept = json_bool_or(effect, "keeps_state", false) ? "its streams keep what they remember" : "something that it remembers is lost";
+    if (json_bool_or(effect, "has_state", false)) text_append_format(&diff->out, "; %s", kept);
+}
+
+/* A change that neither its lines nor its settings show. */
+static const char *hidden_change(const char *change)
+{
+    static const char *const words[][2] = { { "program", "a password" }, { "settings", "the dead letter of its group" }, { "connector", "a connector" } };
+    for (size_t i = 0; i < ARRAY_COUNT(words); i++)
+        if (strcmp(change, words[i][0]) == 0) return words[i][1];
+    return "an earlier update, which it has not finished";
 }
 
 static void diff_pipeline(struct group_diff *diff, const struct json *now)
@@ -164,9 +164,13 @@ static void diff_pipeline(struct group_diff *diff, const struct json *now)
     bool is_same = text_equal(before, text_builder_view(&shown));
     if (!is_same && !line_diff(before, text_builder_view(&shown), "    ", &changes)) text_append_cstr(&changes, "    the end of its last line\n");
     for (size_t i = 0; i < ARRAY_COUNT(settings); i++) (void)diff_value(json_get(old, settings[i]), json_get(now, settings[i]), settings[i], "    ", &changes);
-    if (changes.length == 0) return;
+    const struct json *effect = spec_find_pipeline(diff->plan, text_of(name));
+    const char *change = json_text_or(effect, "change", "");
+    if (effect == NULL ? changes.length == 0 : *change == '\0' && !json_bool_or(effect, "restarts", false)) return;
+    if (changes.length == 0) text_append_format(&changes, "    %s\n", hidden_change(change));
     text_append_format(&diff->out, "  pipeline %s: changes, and ", name);
-    append_effect(diff, name);
+    if (json_bool_or(effect, "restarts", true)) append_effect(diff, name, effect);
+    else text_append_cstr(&diff->out, "goes on as it runs");
     text_append_format(&diff->out, "\n%s", text_builder_cstr(&changes));
     diff->has_changes = true;
 }
@@ -233,11 +237,12 @@ static int diff_group(struct client *client, const struct spec_item *item, const
     if (exit_code == EXIT_DONE) exit_code = get_version(client, item->name, &group, &version);
     if (exit_code != EXIT_DONE) return exit_code;
     struct group_diff diff = { .before = json_get(version.json, "spec"), .after = wanted, .running = json_get(group.json, "placements"),
-                               .planned = json_get(plan.json, "placements"), .diagnostics = json_get(plan.json, "diagnostics") };
+                               .planned = json_get(plan.json, "placements"), .plan = plan.json };
     diff_specs(&diff);
+    diff.has_changes = json_bool_or(plan.json, "changes", diff.has_changes);
     sum->changes += diff.has_changes;
     printf("group %s: %s%s\n%s", item->name, diff.before == NULL ? "new" : diff.has_changes ? "changes" : "up to date",
-           has_hidden(&version) ? " (passwords are not compared)" : "", text_builder_cstr(&diff.out));
+           has_hidden(&version) && !json_bool_or(plan.json, "compares_passwords", false) ? " (passwords are not compared)" : "", text_builder_cstr(&diff.out));
     text_builder_free(&diff.out);
     fflush(stdout);
     spec_item_print_diagnostics(item, json_get(plan.json, "diagnostics"), NULL);

@@ -12,9 +12,6 @@
 #include "coordinator/api/compile.h"
 #include "worker/engine/explanation.h"
 
-#define TIME_S 5u
-#define MEMORY_BYTES (64u << 20)             /* beyond what the process has */
-#define RESULTS_MAX 1000u                    /* a message may hold thousands of events */
 #define PAYLOAD_BYTES_SHOWN 2000u            /* of all outputs of an event */
 
 struct trial {                               /* one at a time: each keeps a thread of the loop waiting, and the log needs those */
@@ -30,7 +27,7 @@ struct trial {                               /* one at a time: each keeps a thre
 static bool is_under_way;
 
 /* ---- in the copy of the process ------------------------------------------------------------------------------------------- */
-static void limit_copy(void)
+static void limit_copy(uint32_t seconds)
 {
     OWNED(text_builder) pages = { 0 }, ignored = { 0 };
     struct text first, rest;
@@ -39,7 +36,7 @@ static void limit_copy(void)
     if (file_read(open("/proc/self/statm", O_RDONLY | O_CLOEXEC), 256, &pages, &ignored) == 0) {
         (void)text_cut(text_builder_view(&pages), ' ', &first, &rest);
         if (text_parse_u64(first, UINT32_MAX, &count) == 0) {
-            rlim_t bytes = count * (uint64_t)sysconf(_SC_PAGESIZE) + MEMORY_BYTES;
+            rlim_t bytes = count * (uint64_t)sysconf(_SC_PAGESIZE) + LIMIT_TRIAL_MEMORY_BYTES;
             (void)setrlimit(RLIMIT_AS, &(struct rlimit){ bytes, bytes });
         }
     }
@@ -49,7 +46,7 @@ static void limit_copy(void)
     (void)sigemptyset(&alarm_only);
     (void)sigaddset(&alarm_only, SIGALRM);
     (void)sigprocmask(SIG_UNBLOCK, &alarm_only, NULL);
-    (void)alarm(TIME_S);
+    (void)alarm(seconds);
 }
 
 struct run {                                 /* of one program */
@@ -57,7 +54,8 @@ struct run {                                 /* of one program */
     struct json_writer *w;
     struct explanation explanation;
     struct text_builder payloads;
-    uint32_t results;
+    size_t began_bytes;                      /* of the answer, before its results */
+    uint32_t results, left_out;
 };
 
 static void on_output(void *self, const struct pipeline_output *output)
@@ -73,7 +71,9 @@ static void on_reason(void *self, const struct pipeline_reason *reason) { explan
 
 static void put_result(struct run *run, uint32_t message, const struct pipeline_result *result)
 {
-    if (run->results++ < RESULTS_MAX) {
+    if (run->results++ >= LIMIT_TRIAL_RESULTS_MAX || run->w->out->length - run->began_bytes > LIMIT_TRIAL_RESULTS_BYTES) {
+        run->left_out++;
+    } else {
         json_begin_object(run->w);
         json_field_u64(run->w, "message", message);
         explanation_write(&run->explanation, result, run->w);
@@ -108,11 +108,11 @@ static void run_program(const struct trial *trial, struct text source, struct js
 {
     OWNED(diag_list) why = { 0 };
     OWNED(arena) arena = { 0 };
-    struct run run = { .w = w };
+    struct run run = { .w = w, .began_bytes = w->out->length };
     struct vpl_options vpl = compile_options(trial->control, &arena);
     struct pipeline_options options = { .on_output = on_output, .on_reason = on_reason, .self = &run, .is_replay = true };
     struct program *program = NULL;
-    vpl.has_clauses = true;
+    vpl.has_clauses = vpl.has_masks = true;
     bool is_valid = vpl_compile(&program, source, &vpl, &why) == 0 && pipeline_create(&run.pipeline, program, &options, &why) == 0;
     json_begin_object(w);
     json_field_bool(w, "valid", is_valid);
@@ -122,7 +122,7 @@ static void run_program(const struct trial *trial, struct text source, struct js
     json_field_array(w, "results");
     for (uint32_t i = 0; is_valid && i < trial->asked->messages_count; i++) run_message(&run, program, &trial->asked->messages[i], i, trial->now_ms);
     json_end_array(w);
-    json_field_u64(w, "left_out", run.results > RESULTS_MAX ? run.results - RESULTS_MAX : 0);
+    json_field_u64(w, "left_out", run.left_out);
     json_end_object(w);
 }
 
@@ -132,7 +132,7 @@ static int run_all(void *self, struct bytes_buffer *out)
     const struct trial *trial = self;
     struct text_builder answer = { 0 };
     struct json_writer w = json_writer_of(&answer);
-    limit_copy();
+    limit_copy(trial->asked->seconds);
     json_begin_object(&w);
     json_put_key(&w, "after");
     run_program(trial, trial->asked->source, &w);

@@ -32,6 +32,7 @@ parameters:
   members: {schema: boolean, description: also the coordinators, each second}
   ended: {schema: boolean, description: "the rest of `epoch`, which has ended here"}
   epoch: {schema: Count, description: "`epoch` of the last answer"}
+  dry_run: {schema: boolean, description: "change nothing, and say what would change"}
   fate: {schema: {pattern: "^(out|no|skip|held|rejected|failed)(,(out|no|skip|held|rejected|failed))*$"}, description: only inputs of these fates}
   file: {schema: string, description: name of a file of the dashboard}
   for: {schema: Count, description: "of a trace: seconds until it ends; else the epoch of the worker that asks"}
@@ -113,7 +114,7 @@ coordinator:
     summary: Updates a pipeline group, or creates it
     headers: [if-match]
     request: SpecOfPath
-    answers: {200: Group, 201: Group}
+    answers: {200: [Group, Plan], 201: Group}
     errors: [superseded, version_mismatch, invalid_spec, invalid_vpl]
   group_delete:
     summary: Removes a pipeline group
@@ -141,16 +142,18 @@ coordinator:
     errors: [group_not_found, invalid_events, routing_failed]
   validate:
     summary: Compiles a program and stores nothing
-    request: {properties: {source: string}, additionalProperties: true}
+    request: {properties: {source: string, against: string}, optional: [against], additionalProperties: true}
     answers: {200: {properties: {valid: boolean, diagnostics: {items: Diagnostic}}}}
-  explain: {summary: Says where the pipelines of a group would go, request: Spec, answers: {200: Plan}, errors: [invalid_spec, invalid_vpl]}
+    errors: [pipeline_not_found]
+  explain: {summary: Says what a group would change and where it would go, request: Spec, answers: {200: Plan}, errors: [invalid_spec, invalid_vpl]}
   trial:
     summary: "What a program would do with some events; nothing is published"
     request:
-      properties: {source: string, against: string, events: {items: {properties: {topic: string, payload: string}, additionalProperties: true}}}
+      properties: {source: string, against: string, events: [{items: Message}, {const: live}]}
       optional: [against]
-    answers: {200: {properties: {after: Trial, before: [Trial, "null"]}}}
-    errors: [pipeline_not_found, invalid_events]
+    answers:
+      200: {properties: {after: Trial, before: [Trial, "null"], live: {properties: {events: {items: Message}, too_long: Count}}}, optional: [live]}
+    errors: [pipeline_not_found, invalid_events, routing_failed]
 
   topology: {summary: Who runs what, answers: {200: Topology}}
   rebalance:
@@ -161,6 +164,10 @@ coordinator:
   pipeline_trace:
     summary: What becomes of the inputs of a pipeline, and why
     answers: {200: text/event-stream}
+    errors: [group_not_found, pipeline_not_found]
+  pipeline_operators:
+    summary: The program of a pipeline, with places and counts of its operators
+    answers: {200: Operators}
     errors: [group_not_found, pipeline_not_found]
   pipeline_checkpoint:
     summary: What a pipeline remembers now
@@ -416,6 +423,11 @@ schemas:
       {stream: string, operator: string, position: integer, line: integer, condition: string, events_in: integer, events_out: integer,
        partitions: integer, state_bytes: integer, evicted: integer, late: integer}
     optional: [condition]
+  Operators: {properties: {version: integer, source: string, operators: {items: PlacedOperator}, operators_total: integer, diagnostics: {items: Diagnostic}}}
+  PlacedOperator:
+    properties:
+      {id: integer, stream: string, name: string, position: integer, line: integer, column: integer, end_line: integer, end_column: integer,
+       in: [integer, "null"], out: [integer, "null"]}
   Standby: {properties: {worker_id: [string, "null"], in_sync: boolean, reason: [string, "null"]}}
   Rollout:
     properties:
@@ -431,7 +443,15 @@ schemas:
       at: Time
       spec: Spec
     optional: [spec]
-  Plan: {properties: {feasible: boolean, placements: {items: PlannedPlacement}, diagnostics: {items: Diagnostic}}}
+  Plan:
+    properties:
+      {version: integer, changes: boolean, compares_passwords: boolean, pipelines: {items: PlannedChange}, feasible: boolean,
+       placements: {items: PlannedPlacement}, diagnostics: {items: Diagnostic}}
+  PlannedChange:
+    properties:
+      {name: string, change: [{enum: [new, program, settings, connector, gone]}, "null"], restarts: boolean, has_state: boolean, keeps_state: boolean,
+       worker_id: [string, "null"]}
+    optional: [restarts, has_state, keeps_state, worker_id]
   PlannedPlacement: {properties: {pipeline_name: string, worker_id: string, reason: string, candidates: {items: Candidate}}}
   Candidate:
     properties:
@@ -576,6 +596,7 @@ schemas:
     properties:
       {worker_id: string, epoch: integer, count: integer, events_in: integer, events_passed: integer, events_filtered: integer, events_rejected: integer,
        events_failed: integer, fates: {additionalProperties: Count}, inputs: {items: TracedInput}}
+  Message: {properties: {topic: string, payload: string}, additionalProperties: true}
   Trial: {properties: {valid: boolean, diagnostics: {items: Diagnostic}, results: {items: TriedEvent}, left_out: Count}}
   TriedEvent:
     properties:

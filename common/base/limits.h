@@ -15,6 +15,14 @@
 #define LIMIT_CONNECTIONS_RESERVED 256u                  /* of these, kept for workers and peers */
 #define LIMIT_CONNECTIONS_PER_IP_MAX 256u
 #define LIMIT_STREAMS_MAX 64u                            /* event and log streams */
+#define LIMIT_TRIAL_EVENTS_MAX 200u
+#define LIMIT_TRIAL_LIVE_EVENTS_MAX 50u                  /* taken from a pipeline that runs, */
+#define LIMIT_TRIAL_LIVE_MS 4000u                        /* within so long: with the trial itself a request is answered in time */
+#define LIMIT_TRIAL_S 5u
+#define LIMIT_TRIAL_VIEWER_S 1u                          /* there is one trial at a time, and operators need it, too */
+#define LIMIT_TRIAL_MEMORY_BYTES (64u << 20)             /* beyond what the coordinator has */
+#define LIMIT_TRIAL_RESULTS_MAX 1000u                    /* of a program: a message may hold thousands of events */
+#define LIMIT_TRIAL_RESULTS_BYTES (512u << 10)           /* no further one behind these: the loop packs and sends them */
 #define LIMIT_WS_MESSAGE_BYTES_MAX (1u << 20)
 #define LIMIT_TELEMETRY_BYTES 65536u                     /* one message of counters between nodes: signs of life wait behind no more */
 #define LIMIT_FACTS_BYTES (512u << 10)                   /* one message of facts to the leader, or of running instances to a coordinator */

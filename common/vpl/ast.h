@@ -300,6 +300,7 @@ struct sink {                 /* what .to publishes */
 struct op {
     enum op_kind kind;
     struct name name;         /* call; arrow: its position */
+    struct program_span span;
     struct name as;           /* call */
     struct arg_list args;
     bool has_all;             /* select, emit: of `*`, all fields of the event, then args */
@@ -328,6 +329,7 @@ struct stream_decl {
     struct name name;
     enum source_kind source;
     struct position source_at;
+    struct program_span source_span;
     struct step step;         /* step, from */
     struct arg_list args;     /* from, timer */
     LIST_OF(struct step) branches;            /* merge, join, sequence */

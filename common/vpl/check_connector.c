@@ -234,12 +234,13 @@ static void check_param(struct checker *c, const struct connector_decl *connecto
 {
     struct text kind = connector->kind.text, name = arg->name.text;
     const struct connector_rule *rule = connector_rule_find(kind, name);
+    bool connects = c->front->options->mode != VPL_SIMULATE && !c->front->options->has_masks;
     bool is_judged = rule != NULL && !c->front->options->was_accepted;
     const char *problem = is_judged ? connector_reference_problem(rule, value_text(c, arg->value)) : NULL;
     if (rule == NULL) {
         struct suggest suggest = { .front = c->front, .nearest = connector_rule_nearest(kind, name) };
         check_unknown_param(c, kind, arg->name, &suggest);
-    } else if (connector_param_is_masked(value_text(c, arg->value)) && c->front->options->mode != VPL_SIMULATE) {     /* which connects to nothing */
+    } else if (connector_param_is_masked(value_text(c, arg->value)) && connects) {
         report(c->front, E034, arg->value->at, "\"***\" stands for a stored value only in a connector that is written as it was shown: write it again",
                "bad value for parameter `%.*s`", TEXT_ARGS(name));
     } else if (problem != NULL || !fits(c, arg, rule)) {

@@ -484,6 +484,11 @@ static bool is_taking_all(const struct program_operator *op)
 
 static bool is_of_from(const struct op *op) { return op->info->id == OP_ID_ALLOWED_LATENESS || op->info->id == OP_ID_WATERMARK; }
 
+static struct program_span span_over(struct program_span first, struct program_span last)
+{
+    return (struct program_span){ first.line, first.column, last.end_line, last.end_column };
+}
+
 static void emit_chain(struct emitter *e, const struct stream_decl *decl, struct program_stream *out, struct program_input *inputs,
                        struct program_operator *operators)
 {
@@ -491,7 +496,7 @@ static void emit_chain(struct emitter *e, const struct stream_decl *decl, struct
     if (decl->ops.count == 0) return;              /* items is NULL then, and C does not define NULL + 0 */
     for (const struct op *op = decl->ops.items, *end = op + decl->ops.count; op < end; op++) {
         if (op->is_of_match || op->info->id == OP_ID_CONTEXT || is_of_from(op)) continue;
-        struct program_operator *next = &operators[out->operators_count++];
+        struct program_operator *first = &operators[out->operators_count++], *next = first;
         const struct op *named = op;
         if (op->info->id == OP_ID_WINDOW || op->info->id == OP_ID_AGGREGATE) op = emit_windowed(e, decl, op, next);
         else if (op->info->id == OP_ID_LOOKUP) *next = emit_table(e, op, out, inputs);
@@ -499,6 +504,7 @@ static void emit_chain(struct emitter *e, const struct stream_decl *decl, struct
         else *next = emit_operator(e, decl, op);
         next->word = named->info->name;
         next->line = named->name.at.line;
+        first->span = next->span = span_over(named->span, op->span);
         if (is_rebuilding(next)) e->reads = e->own_reads;
         else if (is_taking_all(next) && e->reads != e->own_reads) e->reads->is_all = true;
     }
@@ -540,6 +546,10 @@ static void emit_stream(struct emitter *e, const struct stream_decl *decl, struc
     else inputs[0] = input_of(e, &decl->step);
     if (has_parts) emit_with_parts(e, decl, out, inputs, operators);
     else emit_chain(e, decl, out, inputs, operators);
+    out->head = decl->source_span;
+    for (uint32_t i = 0; i < decl->ops.count && decl->ops.items[i].is_of_match; i++) out->head = span_over(out->head, decl->ops.items[i].span);
+    for (uint32_t i = 0; i < out->operators_count; i++)
+        if (operators[i].span.line == 0) operators[i].span = out->head;
 }
 
 /* 5.3: an end that nobody takes is an output, unless the stream is a bare type or `T.from(...)`. */

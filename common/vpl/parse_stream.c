@@ -204,6 +204,18 @@ static bool parse_arrow_op(struct parser *p, struct op *op)
     return parse_step(p, &op->step);
 }
 
+/* From there to the last token that was taken. */
+static struct program_span span_from(const struct parser *p, struct position at)
+{
+    const struct token *last = &p->tokens.items[p->at - 1];
+    struct program_span span = { at.line, at.column, last->at.line, last->at.column };
+    for (const char *c = p->front->source.data + last->from; c < p->front->source.data + last->to; c++) {
+        span.end_line += *c == '\n';
+        span.end_column = *c == '\n' ? 1 : span.end_column + ((*c & 0xc0) != 0x80);
+    }
+    return span;
+}
+
 static bool parse_ops(struct parser *p, struct stream_decl *stream)
 {
     for (;;) {
@@ -217,6 +229,7 @@ static bool parse_ops(struct parser *p, struct stream_decl *stream)
             return true;
         }
         if (!parser_has_room(p, at, stream->ops.count, LIMIT_VPL_OPERATORS_MAX, "operators per stream")) return false;
+        op.span = span_from(p, at);
         PUSH(p->front, &stream->ops, op);
     }
 }
@@ -231,7 +244,10 @@ bool parse_stream(struct parser *p)
     PUSH(p->front, &p->ast->streams, stream);
     if (parser_accept(p, TOKEN_COLON) && parse_texpr(p) == NULL) return false;
     if (!parser_expect(p, TOKEN_IS, "`stream Name = Source.operator(...)`")) return false;
-    if (!parse_source(p, stream) || !parse_ops(p, stream)) return false;
+    struct position at = parser_peek(p)->at;
+    if (!parse_source(p, stream)) return false;
+    stream->source_span = span_from(p, at);
+    if (!parse_ops(p, stream)) return false;
     stream->is_broken = false;
     return true;
 }

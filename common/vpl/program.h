@@ -409,6 +409,10 @@ enum operator_kind {
     OPERATOR_COUNT
 };
 
+struct program_span {         /* where something is written: from 1, columns in code points; the end is behind it */
+    uint32_t line, column, end_line, end_column;
+};
+
 struct program_operator {
     enum operator_kind kind;
     const char *word;         /* by which people know it: `first` is a limit, too */
@@ -418,6 +422,7 @@ struct program_operator {
     const struct program_clause *clauses;     /* where: only if vpl_options.has_clauses */
     uint32_t clauses_count;
     uint32_t line;            /* of its word; 0: it has none in the chain */
+    struct program_span span; /* from its dot; without a word, that of the head of its stream */
     const struct program_item *items;         /* select, emit, print, window with aggregate */
     uint32_t items_count;
     struct text type;         /* emit, timer: type of the built event, unless an item event_type gives one */
@@ -492,6 +497,7 @@ struct program_stream {
     uint32_t consumers_count;
     struct program_reads reads;               /* its own inputs and operators, functions included; consumers not */
     uint32_t line, column;    /* of its name */
+    struct program_span head; /* its source, and what belongs to a sequence or join there */
     uint64_t fingerprint;     /* equal in two programs: it says the same, and what it may use of other declarations does */
     bool is_terminal;         /* 5.3: what reaches its end is an output */
 };
@@ -581,6 +587,7 @@ struct vpl_options {
     const char *partition_key;
     bool was_accepted;        /* by a coordinator, perhaps of an older version: unknown parameters are ignored */
     bool has_clauses;         /* conditions are there in their parts, too: for who asks why an event was not taken */
+    bool has_masks;           /* passwords may be "***" (secrets.h): it is only looked at, or tried */
     bool has_all_connectors;  /* there are no others. If not, W033 takes the place of E030 where no connection is opened */
 };
 

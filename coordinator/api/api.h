@@ -42,6 +42,7 @@ struct api {
     bool is_stopping;
     uint64_t history_seen;             /* index of the last event that was logged and counted */
     uint64_t round_robin;              /* of injected events over replicas */
+    uint64_t viewer_trial_ms;          /* monotonic: no trial of a viewer begins before */
     uint64_t loop_lag_ms;              /* of the last tick */
     uint64_t tick_due_ms;              /* monotonic, of the next one */
     uint64_t hand_over_ms;                         /* not before: a leader whose disk is full */

@@ -42,6 +42,10 @@ bool api_body_fields(struct request *req, const char *known);
 bool api_body_text(struct request *req, const char *key, struct text *out);
 /* The body as a group spec; NULL: req is answered (400, 422). The caller owns it. */
 struct spec *api_read_spec(struct request *req, const char *path_name);
+/* Sources come back as they were shown: with "***" for passwords that are stored in `group`. NULL: there is none. */
+void api_restore_secrets(struct spec *spec, const struct group *group);
+/* Answers what a PUT of this spec would do. */
+void api_respond_dry_run(struct request *req, struct spec *spec, const struct group *group);
 /* 422 with what the compiler said; frees *why. */
 void api_fail_compile(struct request *req, struct compile_failure *why);
 /* A JSON number without fraction from 0; decimal text is none. */

@@ -1,7 +1,9 @@
-/* A dry run of a deployment: where each pipeline would go, and why. Nothing is stored. */
+/* A dry run of a deployment: what would change, where each pipeline would go, and why. Nothing is stored. */
 #include <stdlib.h>
 
 #include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "common/vpl/secrets.h"
 #include "coordinator/api/api_common.h"
 
 /* "unreached" of a candidate, and the same behind its reason. */
@@ -29,6 +31,7 @@ struct explaining {
     const struct spec_pipeline *pipeline;
     const struct plan_use *use;        /* of that pipeline */
     struct map existing;               /* instances of the group of that name */
+    const char *first_worker;          /* of that pipeline; NULL: none takes its first replica */
     size_t shown_bytes;                /* candidates in the answer so far */
 };
 
@@ -70,6 +73,7 @@ static bool put_instance(struct json_writer *w, struct explaining *e, uint32_t r
     int chosen = placement_choose(p, &(struct placement_request){ .pipeline = pipeline, .use = *e->use, .stay = stay, .placed = placed,
                                                                   .placed_count = *placed_count, .reason = &reason });
     if (chosen >= 0) placed[(*placed_count)++] = (uint32_t)chosen;
+    if (replica == 0) e->first_worker = chosen < 0 ? NULL : p->candidates[chosen].worker->id;
     spec_instance_name(&name, pipeline, replica);
     json_begin_object(w);
     json_field_text(w, "pipeline_name", text_builder_view(&name));
@@ -80,43 +84,146 @@ static bool put_instance(struct json_writer *w, struct explaining *e, uint32_t r
     return chosen >= 0;
 }
 
-static void respond_plan(struct request *req, const struct spec *spec, const struct compiled *compiled)
+/* ---- what changes ---- */
+struct update {
+    const struct group *group;         /* NULL: it is new */
+    const struct spec *spec;
+    const struct compiled *compiled;
+    bool is_same;                      /* a PUT would do nothing at all */
+};
+
+struct effect {                        /* on the replicas of a pipeline */
+    bool restarts, has_state, has_old_connector;
+};
+
+/* By the rule of the rollout itself. A program with the same text uses the same connectors. */
+static struct effect effect_of(const struct update *u, const struct map *existing, uint32_t at, const struct spec_pipeline *before)
+{
+    struct effect effect = { 0 };
+    struct program_view next = program_view_in(u->group->spec, u->group->connectors, (uint32_t)(before - u->group->spec->pipelines.items));
+    next.pipeline = &u->spec->pipelines.items[at];
+    next.dead_letter_connector = u->spec->dead_letter_connector;
+    next.dead_letter_topic = u->spec->dead_letter_topic;
+    for (uint32_t replica = 0; replica < before->replicas; replica++) {
+        const struct instance *instance = plan_find_existing(existing, before, replica);
+        if (instance == NULL) continue;
+        effect.restarts |= instance_must_update(instance, next);
+        effect.has_state |= instance->has_state;
+        effect.has_old_connector |= instance->program != NULL && instance->program->contents.count > 0;
+    }
+    return effect;
+}
+
+/* NULL: none. */
+static const char *change_of(const struct update *u, uint32_t at, const struct spec_pipeline *before, struct effect effect)
+{
+    static const struct text_list none;
+    if (before == NULL) return "new";
+    const struct spec *old = u->group->spec, *new = u->spec;
+    if (strcmp(before->source, new->pipelines.items[at].source) != 0) return "program";
+    struct program_view a = { before, &none, old->dead_letter_connector, old->dead_letter_topic, NULL, 0, false };
+    struct program_view b = { &new->pipelines.items[at], &none, new->dead_letter_connector, new->dead_letter_topic, NULL, 0, false };
+    return !program_views_equal(a, b) ? "settings" : effect.has_old_connector ? "connector" : NULL;
+}
+
+static void put_change(struct json_writer *w, const struct update *u, const struct explaining *e, uint32_t at)
+{
+    const struct spec_pipeline *before = u->group == NULL ? NULL : spec_pipeline_find(u->group->spec, text_of(e->pipeline->name));
+    struct effect effect = before == NULL || u->is_same ? (struct effect){ 0 } : effect_of(u, &e->existing, at, before);
+    const char *change = change_of(u, at, before, effect);
+    json_begin_object(w);
+    json_field_cstr(w, "name", e->pipeline->name);
+    json_field_cstr(w, "change", change);
+    if (change != NULL || effect.restarts) {
+        json_field_bool(w, "restarts", effect.restarts);
+        json_field_bool(w, "has_state", effect.has_state);
+        json_field_bool(w, "keeps_state", !u->compiled->forgets[at]);
+        json_field_cstr(w, "worker_id", e->first_worker);
+    }
+    json_end_object(w);
+}
+
+static void put_gone(struct json_writer *w, const struct update *u)
+{
+    for (uint32_t i = 0; u->group != NULL && i < u->group->spec->pipelines.count; i++) {
+        const char *name = u->group->spec->pipelines.items[i].name;
+        if (spec_pipeline_find(u->spec, text_of(name)) != NULL) continue;
+        json_begin_object(w);
+        json_field_cstr(w, "name", name);
+        json_field_cstr(w, "change", "gone");
+        json_end_object(w);
+    }
+}
+
+/* ---- the answer ---- */
+/* "pipelines", "feasible" and "placements". */
+static void put_plan(struct json_writer *outer, const struct control *control, const struct update *u)
 {
     OWNED(placement) placement = { 0 };
     OWNED(text_builder) list = { 0 };
-    struct json_writer w = json_writer_of(&list), *outer = request_json(req);
+    struct json_writer w = json_writer_of(&list);
     struct explaining explaining = { .placement = &placement };
     bool is_feasible = true;
-    placement_init(&placement, backend_control(req->backend), clock_wall_ms());
-    plan_collect_existing(&explaining.existing, control_group(placement.control, spec->name));
+    placement_init(&placement, control, clock_wall_ms());
+    plan_collect_existing(&explaining.existing, u->group);
     json_begin_array(&w);
-    for (uint32_t i = 0; i < spec->pipelines.count; i++) {
+    json_field_array(outer, "pipelines");
+    for (uint32_t i = 0; i < u->spec->pipelines.count; i++) {
         uint32_t placed[LIMIT_REPLICAS_MAX], placed_count = 0;
-        explaining.pipeline = &spec->pipelines.items[i];
-        explaining.use = &compiled->uses[i];
-        for (uint32_t r = 0; r < spec->pipelines.items[i].replicas; r++)
-            is_feasible = put_instance(&w, &explaining, r, placed, &placed_count) && is_feasible;
+        explaining.pipeline = &u->spec->pipelines.items[i];
+        explaining.use = &u->compiled->uses[i];
+        for (uint32_t r = 0; r < explaining.pipeline->replicas; r++) is_feasible = put_instance(&w, &explaining, r, placed, &placed_count) && is_feasible;
+        put_change(outer, u, &explaining, i);
     }
+    put_gone(outer, u);
+    json_end_array(outer);
     json_end_array(&w);
     map_free(&explaining.existing);
-    json_begin_object(outer);
     json_field_bool(outer, "feasible", is_feasible);
     json_field_raw(outer, "placements", text_builder_view(&list));
-    json_field_raw(outer, "diagnostics", compiled->diagnostics == NULL ? TEXT("[]") : text_of(compiled->diagnostics));
-    json_end_object(outer);
+}
+
+void api_respond_dry_run(struct request *req, struct spec *spec, const struct group *group)
+{
+    OWNED(compiled) compiled = { 0 };
+    struct compile_failure why;
+    if (compile_group(&compiled, backend_control(req->backend), spec, &why) != 0) {
+        api_fail_compile(req, &why);
+        return;
+    }
+    struct update update = { .group = group, .spec = spec, .compiled = &compiled, .is_same = group != NULL && spec_equal(group->spec, spec) };
+    struct json_writer *w = request_json(req);
+    json_begin_object(w);
+    json_field_u64(w, "version", group == NULL ? 1 : update.is_same ? group->version : group->last_version + 1);
+    json_field_bool(w, "changes", !update.is_same);
+    json_field_bool(w, "compares_passwords", req->role >= API_ROLE_OPERATOR);
+    put_plan(w, backend_control(req->backend), &update);
+    json_field_raw(w, "diagnostics", compiled.diagnostics == NULL ? TEXT("[]") : text_of(compiled.diagnostics));
+    json_end_object(w);
     request_respond_json(req, 200);
+}
+
+/* What differs in passwords alone is the same: else a viewer could try them out. */
+static void level_secrets(struct spec *spec, const struct group *group)
+{
+    for (uint32_t i = 0; group != NULL && i < spec->pipelines.count; i++) {
+        struct spec_pipeline *pipeline = &spec->pipelines.items[i];
+        const struct spec_pipeline *stored = spec_pipeline_find(group->spec, text_of(pipeline->name));
+        OWNED(text_builder) sent = { 0 }, shown = { 0 };
+        if (stored == NULL) continue;
+        vpl_append_shown(&sent, text_of(pipeline->source));
+        vpl_append_shown(&shown, text_of(stored->source));
+        if (text_equal(text_builder_view(&sent), text_builder_view(&shown))) mem_replace(&pipeline->source, stored->source);
+    }
 }
 
 void api_explain(struct request *req)
 {
     struct spec *spec = api_read_spec(req, NULL);
     if (spec == NULL) return;
-    OWNED(compiled) compiled = { 0 };
-    struct compile_failure why;
-    if (compile_group(&compiled, backend_control(req->backend), spec, &why) != 0) {
-        api_fail_compile(req, &why);
-    } else {
-        respond_plan(req, spec, &compiled);
-    }
+    const struct group *group = control_group(backend_control(req->backend), spec->name);
+    api_restore_secrets(spec, group);
+    if (req->role < API_ROLE_OPERATOR) level_secrets(spec, group);
+    api_respond_dry_run(req, spec, group);
     spec_free(spec);
 }

@@ -170,8 +170,7 @@ struct spec *api_read_spec(struct request *req, const char *path_name)
     return rc == 0 ? spec : NULL;
 }
 
-/* Sources come back as they were shown: with "***" for passwords that are stored. */
-static void restore_secrets(struct spec *spec, const struct group *group)
+void api_restore_secrets(struct spec *spec, const struct group *group)
 {
     for (uint32_t i = 0; group != NULL && i < spec->pipelines.count; i++) {
         struct spec_pipeline *pipeline = &spec->pipelines.items[i];
@@ -222,7 +221,7 @@ void api_group_create(struct request *req)
     struct spec *spec = api_read_spec(req, NULL);
     if (spec != NULL) {
         const struct group *group = control_group(backend_control(req->backend), spec->name);
-        restore_secrets(spec, group);
+        api_restore_secrets(spec, group);
         if (group == NULL)
             propose_put(req, &(struct put){ .spec = spec, .action = VERSION_CREATE, .status = 201, .needs_worker = true });
         else if (spec_equal(group->spec, spec))
@@ -240,8 +239,9 @@ void api_group_put(struct request *req)
     if (spec != NULL && api_is_match(req, group)) {
         struct put put = { .spec = spec, .group = group, .action = group == NULL ? VERSION_CREATE : VERSION_UPDATE,
                            .status = group == NULL ? 201 : 200 };
-        restore_secrets(spec, group);
-        if (group != NULL && spec_equal(group->spec, spec)) api_respond_group(req, 200, group);
+        api_restore_secrets(spec, group);
+        if (req->is_dry_run) api_respond_dry_run(req, spec, group);
+        else if (group != NULL && spec_equal(group->spec, spec)) api_respond_group(req, 200, group);
         else propose_put(req, &put);
     }
     spec_free(spec);
@@ -293,13 +293,4 @@ void api_group_delete(struct request *req)
     command->group_deleted.id = command_text(command, text_of(group->id));
     command->group_deleted.version = has_match ? group->version : 0;
     request_propose(req, command, on_deleted);
-}
-
-/* ---- dry runs ---- */
-void api_validate(struct request *req)
-{
-    struct text source;
-    if (!api_body_text(req, "source", &source)) return;
-    compile_validate(request_json(req)->out, backend_control(req->backend), source);
-    request_respond_json(req, 200);
 }

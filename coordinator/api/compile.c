@@ -113,8 +113,9 @@ static void put_loss(struct json_writer *w, const struct program_stream *stream,
     json_put_diag(w, &(struct diag){ .severity = DIAG_WARNING, .line = stream->line, .column = stream->column, .message = message.data }, "pipeline", pipeline);
 }
 
-/* A warning for each stream of `program`, the new one of pipeline `at` of `spec`, that remembers something now and begins anew. */
-static void put_forgotten(struct json_writer *w, const struct control *control, const struct spec *spec, uint32_t at, const struct program *program,
+/* A warning for each stream of `program`, the new one of pipeline `at` of `spec`, that remembers something now and begins anew. True: there is one, or
+ * such a stream goes. */
+static bool put_forgotten(struct json_writer *w, const struct control *control, const struct spec *spec, uint32_t at, const struct program *program,
                           const struct vpl_options *options)
 {
     const struct spec_pipeline *pipeline = &spec->pipelines.items[at];
@@ -122,15 +123,18 @@ static void put_forgotten(struct json_writer *w, const struct control *control, 
     const struct spec_pipeline *before = group == NULL ? NULL : spec_pipeline_find(group->spec, text_of(pipeline->name));
     OWNED(diag_list) ignored = { 0 };
     struct program *old = NULL;
-    if (before == NULL || !has_state(group, (uint32_t)(before - group->spec->pipelines.items))) return;
-    if (vpl_compile(&old, text_of(before->source), options, &ignored) == 0) {
-        for (uint32_t i = 0; i < program->streams_count; i++) {
-            const struct program_stream *stream = &program->streams[i], *former = stream_find(old, stream->name);
-            bool is_same = former != NULL && former->fingerprint == stream->fingerprint && is_shared_alike(before, pipeline);
-            if (former != NULL && !is_same && program_remembers(former)) put_loss(w, stream, pipeline->name);
-        }
+    if (before == NULL || !has_state(group, (uint32_t)(before - group->spec->pipelines.items))) return false;
+    if (vpl_compile(&old, text_of(before->source), options, &ignored) != 0) return true;
+    bool forgets = false;
+    for (uint32_t i = 0; i < old->streams_count; i++) {
+        const struct program_stream *former = &old->streams[i], *stream = stream_find(program, former->name);
+        bool is_same = stream != NULL && former->fingerprint == stream->fingerprint && is_shared_alike(before, pipeline);
+        if (is_same || !program_remembers(former)) continue;
+        if (stream != NULL) put_loss(w, stream, pipeline->name);
+        forgets = true;
     }
     program_free(old);
+    return forgets;
 }
 
 /* ==== the programs of a group ======================================================================================= */
@@ -234,7 +238,7 @@ static int compile_pipeline(struct compiled *out, const struct control *control,
     } else {
         take_uses(out, &out->uses[at], program);
         put_diags(warnings, &list, pipeline->name);
-        put_forgotten(warnings, control, spec, at, program, options);
+        out->forgets[at] = put_forgotten(warnings, control, spec, at, program, options);
         *kept = program;
     }
     if (rc != 0) program_free(program);
@@ -256,6 +260,7 @@ int compile_group(struct compiled *out, const struct control *control, const str
     struct json_writer w = json_writer_of(&diagnostics);
     struct vpl_options options = compile_options(control, &out->arena);
     out->uses = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->uses);
+    out->forgets = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->forgets);
     struct program **programs = mem_zalloc_array(spec->pipelines.count + 1, sizeof *programs);
     int rc = check_dead_letter(control, spec, why);
     json_begin_array(&w);

@@ -7,6 +7,7 @@
 struct compiled {                      /* owned: compiled_free */
     struct arena arena;
     struct plan_use *uses;             /* one per pipeline */
+    bool *forgets;                     /* one per pipeline: something that it remembers now is lost by this update */
     uint32_t pipelines_count;
     char *diagnostics;                 /* warnings and notes: text of a JSON array; NULL for none */
 };

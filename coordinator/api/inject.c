@@ -72,8 +72,8 @@ const char *inject_error(const struct http_response *response)
     return response->refusal != NULL ? response->refusal : err_text(response->error);
 }
 
-struct http_client_request *inject_call(struct request *req, const struct worker *worker, const char *pipeline_id, const char *verb, struct text body,
-                                        http_done_fn done, void *arg)
+static struct http_client_request *call_worker(struct request *req, const struct worker *worker, const char *pipeline_id, const char *verb,
+                                               struct text body, uint32_t timeout_ms, http_done_fn done, void *arg)
 {
     OWNED(text_builder) url = { 0 };
     struct text address = text_of(worker->address);
@@ -81,11 +81,22 @@ struct http_client_request *inject_call(struct request *req, const struct worker
     text_append_format(&url, "%.*s/api/v1/pipelines/%s/%s", TEXT_ARGS(address), pipeline_id, verb);
     struct called *called = mem_zalloc(sizeof *called);          /* not of req: a trace calls for hours */
     *called = (struct called){ .worker_id = mem_strdup(worker->id), .done = done, .arg = arg };
-    uint64_t left_ms = request_left_ms(req) + 1;
-    if (body.length == 0 && left_ms > LOOK_MS_MAX) left_ms = LOOK_MS_MAX;
     struct http_header headers[] = { { "x-request-id", req->request_id }, { "x-api-key", worker->api_key } };
     struct http_call call = { .method = body.length == 0 ? HTTP_GET : HTTP_POST, .url = text_builder_cstr(&url), .headers = headers,
                               .headers_count = worker->api_key == NULL ? 1 : 2, .content_type = body.length == 0 ? NULL : API_JSON, .body = body,
-                              .timeout_ms = (uint32_t)left_ms, .on_done = on_answer, .arg = called };
+                              .timeout_ms = timeout_ms, .on_done = on_answer, .arg = called };
     return http_client_start(req->backend->loop, &call);
+}
+
+struct http_client_request *inject_call(struct request *req, const struct worker *worker, const char *pipeline_id, const char *verb, struct text body,
+                                        http_done_fn done, void *arg)
+{
+    uint64_t left_ms = request_left_ms(req) + 1;
+    if (body.length == 0 && left_ms > LOOK_MS_MAX) left_ms = LOOK_MS_MAX;
+    return call_worker(req, worker, pipeline_id, verb, body, (uint32_t)left_ms, done, arg);
+}
+
+struct http_client_request *inject_look(struct request *req, const struct instance *instance, const char *verb, uint32_t timeout_ms, http_done_fn done)
+{
+    return call_worker(req, inject_runner(instance), instance->pipeline_id, verb, TEXT(""), timeout_ms, done, req);
 }

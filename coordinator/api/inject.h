@@ -18,3 +18,5 @@ const char *inject_error(const struct http_response *response);
  * else is an error with a `refusal`. */
 struct http_client_request *inject_call(struct request *req, const struct worker *worker, const char *pipeline_id, const char *verb, struct text body,
                                         http_done_fn done, void *arg);
+/* A GET that is given up after `timeout_ms`. */
+struct http_client_request *inject_look(struct request *req, const struct instance *instance, const char *verb, uint32_t timeout_ms, http_done_fn done);

@@ -8,7 +8,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/net/http_client.h"
-#include "coordinator/api/api.h"
+#include "coordinator/api/api_common.h"
 #include "coordinator/control/idempotency.h"
 
 /* Parts of the deadline. */
@@ -637,6 +637,8 @@ void request_start(struct request *req)
     struct text consistency;
     unsigned flags = req->handler->flags;
     bool has_level = is_read(req) && (flags & ROUTE_LOCAL) == 0 && http_request_query(req->received, "consistency", &consistency);
+    if ((flags & ROUTE_WRITE) != 0 && !api_query_bool(req, "dry_run", &req->is_dry_run)) return;
+    if (req->is_dry_run) flags &= ~(unsigned)ROUTE_WRITE;          /* never sent on: a leader of an older version might take it for the real thing */
     if (has_level && !text_is(consistency, "strong")) request_fail(req, 400, "invalid_parameter", "consistency can only be \"strong\"");
     else if (has_level || (flags & (ROUTE_WRITE | ROUTE_STRONG)) != 0) request_to_leader(req);
     else if ((flags & (ROUTE_LOCAL | ROUTE_PEER)) != 0) req->handler->handle(req);

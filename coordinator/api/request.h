@@ -77,6 +77,7 @@ struct request {
     uint64_t started_us;                           /* monotonic, arrival of the last byte */
     uint64_t deadline_ms;                          /* monotonic */
     bool is_forwarded;                             /* a peer sent it: never send it on */
+    bool is_dry_run;                               /* of a write: it is a read, and stays here */
     bool is_unconfirmed;                           /* a write, executed here, and nothing proves yet that this node still leads */
     uint32_t attempts;                             /* of a handler that starts over */
     uint32_t forwarded_to;                         /* node that has the request */

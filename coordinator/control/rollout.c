@@ -97,18 +97,21 @@ static bool is_unstarted(const struct instance *instance)
     return instance->roll == ROLL_WAITING && instance->program == NULL;
 }
 
-static void keep_if_changed(struct instance *instance, const struct spec *spec, const struct text_list *connectors, uint32_t place)
+bool instance_must_update(const struct instance *instance, struct program_view next)
 {
     bool has_old_contents = instance->program != NULL && instance->program->contents.count > 0;
-    bool is_draining = instance_is_draining(instance);
+    bool is_on_its_way = instance->program != NULL && instance->status != INSTANCE_RUNNING;      /* what its session subscribes to is not known */
+    return instance_is_draining(instance) || has_old_contents || is_on_its_way || !program_views_equal(instance_program(instance), next);
+}
+
+static void keep_if_changed(struct instance *instance, const struct spec *spec, const struct text_list *connectors, uint32_t place)
+{
     if (is_unstarted(instance)) return;
-    if (is_draining && place == NOWHERE) {
+    if (instance_is_draining(instance) && place == NOWHERE) {
         instance->roll = ROLL_DRAINING;
         return;
     }
-    bool is_on_its_way = instance->program != NULL && instance->status != INSTANCE_RUNNING;      /* what its session subscribes to is not known */
-    if (place == NOWHERE || is_draining || has_old_contents || is_on_its_way ||
-        !program_views_equal(instance_program(instance), program_view_in(spec, connectors, place))) {
+    if (place == NOWHERE || instance_must_update(instance, program_view_in(spec, connectors, place))) {
         pin_program(instance);
         instance->roll = place == NOWHERE ? ROLL_LEAVING : ROLL_WAITING;
         return;

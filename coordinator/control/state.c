@@ -206,10 +206,15 @@ static bool is_replacing(const struct instance *instance)
     return instance->current.program == NULL && instance->previous.count > 0;
 }
 
-uint32_t instance_version_there(const struct instance *instance)
+struct program_view instance_program_there(const struct instance *instance)
 {
     const struct program_copy *former = is_replacing(instance) ? instance_former(instance) : NULL;
-    return former != NULL ? former->version : instance_program_at(instance, instance->current.epoch).version;
+    return former != NULL ? program_view_of(former) : instance_program_at(instance, instance->current.epoch);
+}
+
+uint32_t instance_version_there(const struct instance *instance)
+{
+    return instance_program_there(instance).version;
 }
 
 bool instance_awaits_target(const struct instance *instance)

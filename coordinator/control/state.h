@@ -373,8 +373,11 @@ const struct assignment *instance_next(const struct instance *instance);
 struct program_view instance_program(const struct instance *instance);
 /* Its update has not run yet, and what ran before goes on until then: whatever else happens to it, that is what the next worker gets. NULL: none. */
 const struct program_copy *instance_former(const struct instance *instance);
-/* Of the group: what its worker runs, or was told to run if nothing goes on there. */
+/* What its worker runs, or was told to run if nothing goes on there; and the version of the group that this is of. */
+struct program_view instance_program_there(const struct instance *instance);
 uint32_t instance_version_there(const struct instance *instance);
+/* Does a new version of its group, which has `next` for it, start it anew? */
+bool instance_must_update(const struct instance *instance, struct program_view next);
 /* Do all members know that? Until then nobody does it: they would come to different states, and so would a log from before. */
 bool control_keeps_former(const struct control *c);
 /* Its target is to run an update and has not reached the brokers for it: the current worker goes on with what ran before, and whoever that is. */

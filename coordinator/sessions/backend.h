@@ -22,6 +22,7 @@ struct backend_trial {
     struct text former;                /* another one that gets the same; empty: none */
     const struct backend_message *messages;
     uint32_t messages_count;
+    uint32_t seconds;                  /* after so many it is stopped */
 };
 
 struct backend {

@@ -1,10 +1,13 @@
-"""POST /trial: what a program would do, without a worker, a broker, or any effect on the coordinator."""
+"""POST /trial: what a program would do, without any effect on the coordinator."""
 import json
 import threading
 
 import pytest
 
 from conftest import is_error
+from tests.harness.cluster import Cluster
+from tests.harness.http import Api
+from tests.harness.load import Source
 from tests.harness.process import wait_until
 
 PROGRAM = 'stream Hot = Reading.from(mq, topic: "in/+").where(t > {limit}).emit(t: t).to(mq, topic: "out")\n'
@@ -61,3 +64,70 @@ def test_a_program_that_never_ends_is_stopped_and_the_coordinator_goes_on(api):
     greedy.join()
     is_error(answers[0], 422, "invalid_events")
     assert api.post("trial", small).status == 200
+
+
+def test_results_are_bounded_in_number_and_size(api):
+    def after(source, events):
+        return api.post("trial", {"source": source, "events": events}).json["after"]
+    for count in 999, 1000, 1001:
+        batch = {"topic": "in/1", "payload": json.dumps([{"event_type": "Reading", "t": 1}] * count)}
+        tried = after(PROGRAM.format(limit=5), [batch])
+        assert (len(tried["results"]), tried["left_out"]) == (min(count, 1000), max(count - 1000, 0))
+    wordy = PROGRAM.format(limit=0).replace("t: t", 't: "' + "x" * 1900 + '"')
+    tried = after(wordy, [batch])
+    assert len(tried["results"]) + tried["left_out"] == 1001 and 512 << 10 < len(json.dumps(tried, separators=(",", ":"))) < 520 << 10
+    assert len(after(PROGRAM.format(limit=5), [event(1)] * 200)["results"]) == 200
+
+
+def test_a_viewer_tries_programs_and_learns_nothing(keyed):
+    operator, viewer = (Api(keyed.coordinators[0].url, key) for key in ("k-op", "k-view"))
+    keyed.add_mqtt_connector(url="mqtt://127.0.0.1:9")
+    telling = ('let pw = "s3cret"\nconnector own = mqtt(host: "127.0.0.1", password: pw)\n'
+               'stream Tell = Reading.from(own, topic: "in/+").emit(word: pw, size: len(pw)).to(own, topic: "out")\n')
+    assert operator.put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": telling}]}).status == 201
+    shown = viewer.get("pipeline-groups/g").json["sources"]["p"]
+    for api in viewer, viewer, operator:                   # the second one waits for its turn
+        answer = api.post("trial", {"source": shown, "against": "g/p", "events": [event(1)]}).json
+        told = [json.loads(answer[side]["results"][0]["payloads"][0]) for side in ("after", "before")]
+        assert [(t["word"], t["size"]) for t in told] == [("***", 3)] * 2
+    is_error(viewer.post("trial", {"source": shown, "against": "g/p", "events": "live"}), 403, "forbidden")
+    assert "it took 1 s" in is_error(viewer.post("trial", {"source": GREEDY, "events": [event(1)] * 200}), 422, "invalid_events")["error"]
+    assert operator.post("trial", {"source": shown, "events": [event(1)]}).status == 200
+
+
+def test_live_events_need_a_pipeline_that_runs(api):
+    is_error(api.post("trial", {"source": "", "events": "live"}), 400, "invalid_request")
+    is_error(api.post("trial", {"source": "", "events": "all", "against": "tried/hot"}), 400, "invalid_request")
+    is_error(api.post("trial", {"source": "", "events": "live", "against": "tried/hot"}), 502, "routing_failed")
+
+
+def test_live_events_are_the_next_inputs():
+    with Cluster(coordinators=1, workers=1) as cluster:
+        api, is_over = cluster.api(), threading.Event()
+        cluster.add_mqtt_connector()
+        assert api.put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": PROGRAM.format(limit=50)}]}).json["status"] == "running"
+
+        def live(is_enough):
+            def attempt():                                 # a slow machine may not get so far within the time
+                answer = api.post("trial", {"source": PROGRAM.format(limit=60), "against": "g/p", "events": "live"})
+                return answer.status == 200 and is_enough(answer.json["live"]) and answer.json
+            return wait_until(attempt, 120, "live inputs")
+
+        def publish():
+            source, n = Source(cluster.broker.port, []), 0
+            while not is_over.wait(0.005):
+                n += 1
+                source.client.publish("in/1", json.dumps({"event_type": "Reading", "t": 55, "n": n, "note": "x" * 5000 * (n % 7 == 0)}))
+            source.close()
+        quiet = live(lambda _: True)
+        assert (quiet["live"], quiet["after"]["results"]) == ({"events": [], "too_long": 0}, [])
+        publisher = threading.Thread(target=publish)
+        publisher.start()
+        try:
+            answer = live(lambda taken: len(taken["events"]) >= 50 and taken["too_long"] > 0)
+        finally:
+            is_over.set()
+            publisher.join()
+        numbers = [json.loads(e["payload"])["n"] for e in answer["live"]["events"]]
+        assert numbers == sorted(set(numbers))
+        assert [[r["fate"] for r in answer[side]["results"]] for side in ("after", "before")] == [["no"] * 50, ["out"] * 50]

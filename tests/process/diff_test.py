@@ -61,7 +61,7 @@ group plant: changes
     assert done.returncode == 1 and "did you mean `from`" in done.stderr, done
 
 
-def test_hidden_passwords_are_no_difference_and_what_begins_anew_is_named(single, tmp_path):
+def test_passwords_are_never_shown_and_what_begins_anew_is_named(single, tmp_path):
     program = ('connector own = mqtt(host: "127.0.0.1", port: %d, password: "s3cret")\n' % single.broker.port
                + 'stream Sums = Reading.from(own, topic: "in/0").window(5).aggregate(sum: sum(n)).to(own, topic: "out/0")\n')
     spec = {"name": "g", "pipelines": [{"name": "p", "source": program}]}
@@ -69,14 +69,19 @@ def test_hidden_passwords_are_no_difference_and_what_begins_anew_is_named(single
     path.write_text(json.dumps(spec))
     assert perun(single, "apply", "-f", path).returncode == 0
     done = perun(single, "diff", "-f", path)
-    assert (done.returncode, done.stdout) == (0, "group g: up to date (passwords are not compared)\n"), done
+    assert (done.returncode, done.stdout) == (0, "group g: up to date\n"), done
+    path.write_text(json.dumps(spec).replace("s3cret", "0ther"))
+    done = perun(single, "diff", "-f", path)
+    assert (done.returncode, done.stdout) == (6, "group g: changes\n  pipeline p: changes, and starts anew on w1\n    a password\n"), done
     spec["pipelines"][0]["source"] = program.replace("window(5)", "window(6)").replace('"127.0.0.1"', '"localhost"')
     path.write_text(json.dumps(spec))
     single.api().post("pipeline-groups/g/inject", {"event_type": "Reading", "fields": {"n": 1}})
     wait_until(lambda: single.api().get("pipeline-groups/g").json["placements"][0]["has_state"], 30, "the window to be known")
     done = perun(single, "diff", "-f", path)
     assert done.returncode == 6 and "s3cret" not in done.stdout and 'host: "localhost"' in done.stdout and "`Sums` begins anew: it remembers nothing of before" in done.stderr, done
-    assert "keep what they remember" not in done.stdout
+    assert "keep what they remember" not in done.stdout and "something that it remembers is lost" in done.stdout
+    path.write_text(json.dumps(spec).replace("Sums", "Renamed"))
+    assert "something that it remembers is lost" in perun(single, "diff", "-f", path).stdout
 
 
 def test_where_an_update_runs_and_what_it_keeps_is_as_it_was_said(tmp_path):

@@ -1,0 +1,83 @@
+"""PUT ?dry_run=true and POST /explain: one answer, and the update does what it says."""
+import pytest
+
+from conftest import SOURCE, is_error, spec
+from tests.harness.http import Api
+from tests.harness.process import wait_until
+
+OWN = 'connector own = mqtt(host: "127.0.0.1", password: "s3cret")\nstream A = B.from(own, topic: "in")\n'
+
+
+def dry(api, wanted):
+    answer = api.request("PUT", f"pipeline-groups/{wanted['name']}?dry_run=true", wanted)
+    assert (answer.status, answer.json) == (200, api.post("explain", wanted).json), answer
+    return answer.json
+
+
+def settled(api, version):
+    def group():
+        found = api.get("pipeline-groups/g").json
+        is_done = found["version"] == version and found["status"] == "running" and (version == 1 or found["rollout"]["state"] == "done")
+        return is_done and {p["pipeline_name"]: (p["worker_id"], p["epoch"]) for p in found["placements"]}
+    return wait_until(group, 60, f"version {version} to run")
+
+
+def test_an_update_does_what_its_dry_run_says(fresh, joined):
+    api = fresh.coordinators[0].api
+    for name in "w-1", "w-2":
+        joined(fresh.coordinators[0], name)
+    fresh.add_mqtt_connector(url="mqtt://127.0.0.1:9")
+    wanted = spec("g", ["same", "text", "moved", "old"], worker_affinity="w-1")
+    plan = dry(api, wanted)
+    assert (plan["version"], [p["change"] for p in plan["pipelines"]]) == (1, ["new"] * 4) and api.get("pipeline-groups").json["total"] == 0
+    assert api.put("pipeline-groups/g", wanted).status == 201
+    before = settled(api, 1)
+    plan = dry(api, wanted)
+    assert (plan["version"], plan["changes"], [p["change"] for p in plan["pipelines"]]) == (1, False, [None] * 4)
+
+    wanted["pipelines"][1]["source"] = SOURCE.replace("50", "60")
+    wanted["pipelines"][2]["worker_affinity"] = "w-2"
+    wanted["pipelines"][3]["name"] = "young"
+    plan, rest = dry(api, wanted), {"has_state": False, "keeps_state": True}
+    assert (plan["version"], plan["changes"]) == (2, True) and plan["pipelines"] == [
+        {"name": "same", "change": None}, {"name": "text", "change": "program", "restarts": True, "worker_id": "w-1", **rest},
+        {"name": "moved", "change": "settings", "restarts": True, "worker_id": "w-2", **rest},
+        {"name": "young", "change": "new", "restarts": False, "worker_id": "w-1", **rest}, {"name": "old", "change": "gone"}]
+    assert settled(api, 1) == before
+    assert api.put("pipeline-groups/g", wanted).status == 200
+    after = settled(api, 2)
+    assert [name for name in before if name in after and after[name] != before[name]] == ["text", "moved"]
+    assert {name: worker for name, (worker, _) in after.items()} == {"same": "w-1", "text": "w-1", "moved": "w-2", "young": "w-1"}
+
+    wanted["dead_letter"] = {"connector": "mq", "topic": "dead"}                       # no line of a pipeline differs
+    assert [(p["change"], p["restarts"]) for p in dry(api, wanted)["pipelines"]] == [("settings", True)] * 4
+    is_error(api.request("PUT", "pipeline-groups/g?dry_run=1", wanted, {"if-match": '"1"'}), 412, "version_mismatch")
+
+
+@pytest.mark.parametrize("query", ["dry_run=yes", "dry_run=", "dry_run", "dry_run=TRUE", "dry_run=true%00", "dry-run=true", "dry_run=false&dry_run=true"])
+def test_what_is_not_understood_deploys_nothing(api, query):
+    is_error(api.request("PUT", f"pipeline-groups/never?wait=0&{query}", spec("never")), 400, "invalid_parameter")
+    is_error(api.request("POST", "pipeline-groups?dry_run=true", spec("never")), 400, "invalid_parameter")
+    assert api.get("pipeline-groups/never").status == 404
+
+
+def test_a_dry_run_is_sent_to_no_leader(trio):
+    survivor = next(c for c in trio.coordinators if c is not trio.wait_leader())
+    for other in trio.coordinators:
+        if other is not survivor:
+            other.kill()
+    assert survivor.api.request("PUT", "pipeline-groups/g?dry_run=true", spec("g")).json["pipelines"][0]["change"] == "new"
+
+
+def test_a_viewer_cannot_try_passwords_out(keyed):
+    operator, viewer = (Api(keyed.coordinators[0].url, key) for key in ("k-op", "k-view"))
+    assert operator.put("pipeline-groups/g?wait=0", spec("g", source=OWN)).status == 201
+    for password, change in ("s3cret", None), ("***", None), ("guess", "program"):
+        wanted = spec("g", source=OWN.replace("s3cret", password))
+        assert dry(operator, wanted)["pipelines"][0]["change"] == change
+        seen = viewer.post("explain", wanted).json
+        assert (seen["version"], seen["changes"], seen["compares_passwords"], seen["pipelines"]) == (1, False, False, [{"name": "px", "change": None}])
+    edited = OWN.replace("s3cret", "***") + "    .where(x > 1)\n"
+    assert viewer.post("explain", spec("g", source=edited)).json["pipelines"][0]["change"] == "program"
+    assert [viewer.post("validate", {"source": edited, "against": against}).json["valid"] for against in (None, "g/px")] == [False, True]
+    is_error(viewer.request("PUT", "pipeline-groups/g?dry_run=true", spec("g")), 403, "forbidden")
