@@ -2,9 +2,9 @@
 import { html, icon, render, plural, $ } from './dom.js';
 import { get, send } from './api.js';
 import { homes, state } from './store.js';
-import { changes, details, rest, told } from './changes.js';
+import { changes, details, effect, placed, rest, told } from './changes.js';
 import { live, rows, sum, tried } from './trial.js';
-import { colour } from './vpl.js';
+import { colour, completions } from './vpl.js';
 
 // With a connector that is there, so that the first program can run.
 const first = broker => `# Keep what is hot.
@@ -14,6 +14,7 @@ stream Hot = SensorReading.from(${broker}, topic: "sensors/+/reading")
 `;
 const broker = () => get('/connectors?limit=1000').then(a => a.connectors.find(c => c.connector_type === 'mqtt')?.name || 'plant', () => 'plant');
 const CHECK_AFTER_MS = 180, RETRY_MS = 1000;
+const PLANNED_MAX = 50;                                     // of a larger group only this pipeline is planned: each key would have all compiled
 
 export const title = ([group, name]) => (group ? `Edit ${group}/${name}` : 'Deploy');
 
@@ -34,10 +35,11 @@ function checkStep(checked) {
 }
 
 // `warnings`: what only the cluster can know, such as a window that begins anew.
-function changeStep(next, mine, home, warnings) {
+function changeStep(plan, mine, home, warnings) {
+  const planned = plan?.pipelines.find(c => c.name === mine?.name);
   const lines = sign => mine.lines.filter(l => l[0] === sign).length, isNew = mine?.what === 'new';
   const end = !mine ? 'same as what runs' : isNew ? 'new pipeline' : `${plural(lines('+'), 'line')} in, ${lines('-')} out`;
-  return step(mine ? 'run' : 'skip', 'Change', end, mine ? html`<p class="why">${told(mine, home)}. ${rest(next, [mine])}</p>${isNew ? '' : details(mine)}
+  return step(mine ? 'run' : 'skip', 'Change', end, mine ? html`<p class="why">${planned ? html`${effect(planned, plan, home)}. ${rest(plan)}` : told(mine)}</p>${isNew ? '' : details(mine)}
     <div class="problems">${warnings.map(problem)}</div>` : '');
 }
 
@@ -49,10 +51,10 @@ function tryStep({ list, problem: why, isTaking }, isRunning) {
 }
 
 function placeStep(plan, isGood, isNew, home, chosen) {
-  const end = !plan ? isGood ? '' : 'after the check' : !plan.feasible ? 'no worker takes it' : isNew ? `goes to ${chosen?.worker_id}` : `stays on ${home}`;
+  const end = !plan ? isGood ? '' : 'after the check' : !chosen?.worker_id ? 'no worker takes it' : isNew || !home.split(', ').includes(chosen.worker_id) ? `goes to ${chosen.worker_id}` : `stays on ${home}`;
   const candidate = c => html`<li class="${c.worker_id === chosen.worker_id ? 'chosen' : ''}">
     ${icon(c.worker_id === chosen.worker_id ? 'out' : c.eligible ? 'skip' : 'no')}<span>${c.worker_id}</span><span class="why">${c.reason}</span></li>`;
-  return step(plan ? plan.feasible ? 'run' : 'fail' : 'skip', 'Place', end, chosen && isNew ? html`<ul class="candidates">${chosen.candidates.map(candidate)}</ul>` : '');
+  return step(plan ? chosen?.worker_id ? 'run' : 'fail' : 'skip', 'Place', end, chosen && isNew ? html`<ul class="candidates">${chosen.candidates.map(candidate)}</ul>` : '');
 }
 
 export function mount(root, [group = '', name = '']) {
@@ -65,7 +67,8 @@ export function mount(root, [group = '', name = '']) {
     <div class="titled"><h1>${group ? `Edit ${name}` : 'New pipeline'}</h1><span class="end" id="go"></span></div>
     <div class="two"><section class="panel"><header>${names}</header>
       <div class="editor"><pre aria-hidden="true" id="paint"></pre>
-        <textarea id="source" spellcheck="false" autocomplete="off" autocapitalize="off" aria-label="Program" aria-describedby="check"></textarea></div></section>
+        <textarea id="source" spellcheck="false" autocomplete="off" autocapitalize="off" aria-label="Program" aria-describedby="check"></textarea></div>
+      <div class="chips offers" id="offers" role="group" aria-label="Completions; Tab takes the first"></div></section>
       <div class="steps" id="steps"></div></div>`);
   const source = $('#source'), value = id => $(id).value.trim(), path = () => `/pipeline-groups/${encodeURIComponent(value('#group'))}`;
   const isHere = () => root.contains(source);              // answers may come when the screen was left
@@ -91,10 +94,10 @@ export function mount(root, [group = '', name = '']) {
   };
   const steps = () => {
     if (!isHere()) return;
-    const isNew = running === null, next = wanted(), mine = changes(spec, next).find(c => c.name === value('#name')), isSame = !mine, home = homes(value('#group'));
-    const chosen = plan?.placements?.find(p => p.pipeline_name === value('#name')) || plan?.placements?.[0];
-    const warnings = (plan?.diagnostics || []).filter(d => !checked.diagnostics.some(c => c.message === d.message));
-    render($('#steps'), unread ? html`` : html`${checkStep(checked)}${changeStep(next, mine, home, warnings)}${tryStep(trial, !isNew && home(value('#name')))}${placeStep(plan, checked?.valid, isNew, home(value('#name')), chosen)}`);
+    const isNew = running === null, mine = changes(spec, wanted()).find(c => c.name === value('#name')), isSame = !mine, home = homes(value('#group'));
+    const chosen = plan && placed(plan, value('#name'))[0];
+    const warnings = (plan?.diagnostics || []).filter(d => d.pipeline === value('#name') && !checked.diagnostics.some(c => c.message === d.message));
+    render($('#steps'), unread ? html`` : html`${checkStep(checked)}${changeStep(plan, mine, home, warnings)}${tryStep(trial, !isNew && home(value('#name')))}${placeStep(plan, checked?.valid, isNew, home(value('#name')), chosen)}`);
     render($('#go'), html`${news(isSame)}<button type="button" class="button main" id="deploy" ${checked?.valid && !isSame && !busy && !unread ? '' : html`disabled`}>
       ${busy ? 'Deploying …' : isNew ? 'Deploy' : 'Deploy the change'}</button>`);
   };
@@ -105,22 +108,22 @@ export function mount(root, [group = '', name = '']) {
     const list = spec?.pipelines || [], at = list.findIndex(p => p.name === value('#name'));
     return { ...spec, name: value('#group'), pipelines: at < 0 ? [...list, mine()] : list.with(at, mine()) };
   };
+  const against = () => (running === null ? undefined : `${value('#group')}/${value('#name')}`);
   const tryOut = async () => {
     const own = checks;
     try {
-      const list = checked?.valid ? await tried(source.value, running === null ? undefined : `${value('#group')}/${value('#name')}`, $('#events').value) : trial.list;
+      const list = checked?.valid ? await tried(source.value, against(), $('#events').value) : trial.list;
       if (own === checks) Object.assign(trial, { list, problem: '' });
     } catch (e) { trial.problem = e.message; }
     steps();
   };
   const take = async () => {
-    const first = state.pipelines.find(p => p.group === value('#group') && p.name.replace(/#\d+$/, '') === value('#name'));
     trial.isTaking = true; steps();
     try {
-      const lines = await live(first.path.split('/').map(encodeURIComponent).join('/'), isHere);
+      const lines = await live(source.value, against());
       if (!isHere()) return;
-      trial.problem = lines ? '' : 'No input came within 10 s.';
-      $('#events').value = lines || $('#events').value;
+      trial.problem = '';
+      $('#events').value = lines;
     } catch (e) { trial.problem = e.message; }
     trial.isTaking = false;
     if (trial.problem) steps(); else tryOut();
@@ -129,12 +132,12 @@ export function mount(root, [group = '', name = '']) {
     if (!isHere()) return;
     const own = ++checks;
     try {
-      const answer = await send('POST', '/validate', { source: source.value });
+      const answer = await send('POST', '/validate', { source: source.value, against: against() });
       if (own !== checks || !isHere()) return;
       checked = answer; plan = null;
       paint(); steps();
       if (!answer.valid) return;
-      const where = await send('POST', '/explain', { name: value('#group'), pipelines: [mine()] });
+      const where = await send('POST', '/explain', spec?.pipelines.length > PLANNED_MAX ? { ...wanted(), routes: [], pipelines: [mine()] } : wanted());
       if (own !== checks || !isHere()) return;
       plan = where; steps(); tryOut();
     } catch (e) { result = { bad: true, text: e.message }; steps(); }
@@ -143,7 +146,7 @@ export function mount(root, [group = '', name = '']) {
   const load = async () => {
     if (!isHere()) return;
     const own = ++loads;
-    spec = running = null; version = 0; unread = '';
+    spec = running = plan = null; version = 0; unread = '';
     try {
       const { current } = await get(`${path()}/history`), stored = await get(`${path()}/history?version=${current}`);
       if (own !== loads || !isHere()) return;
@@ -180,24 +183,31 @@ export function mount(root, [group = '', name = '']) {
     const at = lines.slice(0, row - 1).reduce((n, l) => n + l.length + 1, 0) + before.length;
     source.focus();
     source.setSelectionRange(at, at + (end - column));
-    if (fix) document.execCommand('insertText', false, fix);         // unlike a change of the value, it can be undone
+    if (fix) insert(fix);                                              // unlike a change of the value, it can be undone
   };
+  const offers = () => (source.selectionStart === source.selectionEnd ? completions(source.value, source.selectionStart, state.connectors) : []);
+  const offer = () => render($('#offers'), html`${offers().map(([word, rest]) => html`<button type="button" class="chip" data-rest="${rest}">${word}</button>`)}`);
+  const insert = text => { source.focus(); document.execCommand('insertText', false, text); };
   const later = (work, ms) => { clearTimeout(due); due = setTimeout(work, ms); };
   source.oninput = () => {
     if (checked) checked = { ...checked, diagnostics: [] };
     result = null;
     sessionStorage[draft] = source.value;
-    paint(); later(check, CHECK_AFTER_MS);
+    paint(); offer(); later(check, CHECK_AFTER_MS);
   };
-  source.onkeydown = e => {                                            // Tab indents; Escape first gives Tab back to the page
+  source.onkeyup = source.onclick = offer;
+  source.onkeydown = e => {                                            // Tab completes or indents; Escape first gives Tab back to the page
     if (e.key === 'Escape') source.free = true;
     else if (e.key !== 'Tab') source.free = false;
-    else if (!source.free && !e.shiftKey) { e.preventDefault(); document.execCommand('insertText', false, '    '); }
+    else if (!source.free && !e.shiftKey) { e.preventDefault(); insert(offers()[0]?.[1] ?? '    '); }
   };
-  root.oninput = e => { if (e.target.id === 'name' || e.target.id === 'group') later(load, 300); else if (e.target.id === 'events') later(tryOut, 300); };
+  root.oninput = e => {
+    if (e.target.id === 'name' || e.target.id === 'group') { result = null; later(load, 300); } else if (e.target.id === 'events') later(tryOut, 300);
+  };
   root.onclick = e => {
     const mark = e.target.closest('[data-line]');
-    if (mark) repair(mark.dataset); else if (e.target.id === 'deploy') deploy(); else if (e.target.id === 'take') take();
+    if (mark) repair(mark.dataset); else if (e.target.dataset.rest) insert(e.target.dataset.rest);
+    else if (e.target.id === 'deploy') deploy(); else if (e.target.id === 'take') take();
   };
   load(); steps();
   return () => { clearTimeout(due); checks++; loads++; root.onclick = root.oninput = null; };

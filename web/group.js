@@ -2,7 +2,7 @@
 import { html, icon, render, ago, $ } from './dom.js';
 import { homes, state, watch, WORDS } from './store.js';
 import { get, send } from './api.js';
-import { changes, details, rest, told } from './changes.js';
+import { changes, details, effect, isTouched, rest, told } from './changes.js';
 
 const RETRY_MS = 1000, FIRST = 60;                          // of more pipelines the others are shown on request
 const MARK = { active: 'run', rolled_back: 'fail' };
@@ -49,7 +49,7 @@ export function mount(root, [group]) {
   };
   const show = async (a, b) => {
     [from, to] = [a, b];
-    try { await Promise.all([a, b, history.current].map(read)); problem = ''; } catch (e) { problem = e.message; }
+    try { await Promise.all([...new Set([a, b, history.current])].map(read)); problem = ''; } catch (e) { problem = e.message; }
     if (!isLeft) update();
   };
   const before = number => names().find(n => n < number) || 0;
@@ -58,6 +58,7 @@ export function mount(root, [group]) {
     try {
       const current = history?.current;
       history = await get(`${path}/history`);
+      if (isLeft) return;
       if (current !== history.current || !to) { await show(before(history.current), history.current); return; }
       problem = '';
     } catch (e) {
@@ -68,11 +69,17 @@ export function mount(root, [group]) {
   };
 
   // ---- going back ----
-  const ask = () => {
-    const now = specs.get(history.current), list = changes(now, specs.get(to));
+  const ask = async () => {
+    const wanted = to;
+    let plan = null, why = '';
+    try { plan = await send('POST', '/explain', specs.get(to)); } catch (e) { why = e.message; }
+    if (isLeft || wanted !== to || dialog.open) return;
+    const whole = changes(specs.get(history.current), specs.get(to)).filter(c => !c.name || !plan);
+    const list = [...(plan?.pipelines || []).filter(isTouched).map(c => effect(c, plan, homes(group))), ...whole.map(told)];
     render(dialog, html`<h2 id="question">Go back to version ${to} of ${group}?</h2>
-      <ul>${list.map(c => html`<li>${told(c, homes(group))}</li>`)}${list.length ? '' : html`<li>Nothing changes: it has the same content.</li>`}</ul>
-      <p class="why">${rest(now, list)} It becomes a new version, so the way back stays open. If a pipeline does not run with it, the group returns by itself.</p>
+      <ul>${list.map(text => html`<li>${text}</li>`)}${list.length ? '' : html`<li>No pipeline changes.</li>`}</ul>
+      <p class="why">${plan ? rest(plan) : `What starts anew is not known: ${why}.`} It becomes a new version, so the way back stays open.
+        If a pipeline does not run with it, the group returns by itself.</p>
       <p class="fields"><button type="button" class="button main" id="sure">Go back to version ${to}</button><button type="button" class="button" id="stay">Cancel</button></p>`);
     dialog.showModal();
   };

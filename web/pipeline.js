@@ -1,6 +1,6 @@
 // Why does it not run, and what happened to it?
 import { html, icon, render, rate, count, clock, $ } from './dom.js';
-import { state, watch, watchOperators, WORDS } from './store.js';
+import { baseOf, replicas, state, total, watch, watchOperators, WORDS } from './store.js';
 import { get, send } from './api.js';
 import { colour } from './vpl.js';
 import { about, stories, tell } from './stories.js';
@@ -30,6 +30,14 @@ function cause(p) {
     ${others ? html`<li>${tell(others)[1]}: no other worker reaches it either.</li>` : ''}<li>${next}</li></ul></div>`;
 }
 
+function siblings(p) {
+  const all = replicas(p.group, p.base);
+  const one = r => html`<a href="#/p/${encodeURIComponent(r.group)}/${encodeURIComponent(r.name)}" ${r === p ? html`aria-current="page"` : ''}>
+    ${icon(r.state, WORDS[r.state])} ${r.name} on ${r.worker_id || 'no worker'}, ${rate(r.inRate)}/s</a>`;
+  return all.length < 2 ? '' : html`<p class="facts" id="replicas"><span>All <b>${all.length}</b> replicas: <b>${count(total(all, 'in'))}</b> in,
+    <b>${count(total(all, 'out'))}</b> out</span>${all.map(one)}</p>`;
+}
+
 function head(p, { base, version, refused }) {
   const others = state.workers.filter(w => w.status === 'ready' && w.id !== p.worker_id);
   return html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / <a href="#/g/${encodeURIComponent(p.group)}" title="Its versions, and the way back">${p.group}</a></p>
@@ -41,31 +49,41 @@ function head(p, { base, version, refused }) {
       <span><b>${count(p.in || 0)}</b> in, <b>${count(p.out || 0)}</b> out since it began here</span>
       ${p.filtered >= 0 ? html`<span><b>${count(p.filtered)}</b> without output</span><span class="${p.errors ? 'bad' : ''}"><b>${count(p.errors)}</b> errors</span>
         <span><b>${count(p.rejected)}</b> rejected</span><span><b>${count(p.doubled)}</b> came again</span>` : ''}<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>, epoch ${p.epoch}</span></p>
-    ${refused ? html`<p class="reason" role="alert">${icon('fail')} Not moved: ${refused}</p>` : ''}
+    ${siblings(p)}${refused ? html`<p class="reason" role="alert">${icon('fail')} Not moved: ${refused}</p>` : ''}
     ${p.state === 'run' || p.state === 'move' ? '' : cause(p)}`;
 }
 
-// Line -> how many events came to its operators and left them, and at which one the others stayed.
-function flow(operators) {
-  const lines = new Map();
-  for (const { line, operator, events_in, events_out } of operators) {
-    const known = lines.get(line) || { in: events_in, steps: [] };
-    known.steps.push(`${operator}: ${count(events_in)} in, ${count(events_out)} out`);
-    lines.set(line, Object.assign(known, { out: events_out }));
-  }
-  return lines;
+// The rows of a program: a line with several operators has one for each. [{ line, isFirst, text, operators }]
+function layout({ source, operators }) {
+  const byLine = Map.groupBy(operators, o => o.line);
+  return source.replace(/\n$/, '').split('\n').flatMap((text, i) => {
+    const chars = [...text], parts = [...Map.groupBy(byLine.get(i + 1) || [], o => o.column)].sort((a, b) => a[0] - b[0]);       // columns count code points
+    return (parts.length ? parts : [[1, []]]).map(([column, mine], n) => ({ line: i + 1, isFirst: !n, operators: mine,
+      text: (n ? '    ' : '') + chars.slice(n ? column - 1 : 0, parts[n + 1] && parts[n + 1][0] - 1).join('') }));
+  });
 }
-const passage = f => f ? html`<span class="count" title="${f.steps.join('\n')}">${count(f.in)} in, ${count(f.out)} out</span>` : '';
 
-// `ended`: line -> how many of the last inputs end there
-const line = (text, number, { ended, flowing }) => html`<div><span>${number}</span><code>${colour(text)}</code><span class="counts">${
-  ended.has(number) ? mark(ended.get(number), number) : ''}${passage(flowing.get(number))}</span></div>`;
-const program = (source, counts, problem) => html`<header><h2>Program</h2></header>${source === null ? html`<p class="empty pad">${problem || 'Reading …'}</p>` : html`<div class="code">
-  ${source.replace(/\n$/, '').split('\n').map((text, i) => line(text, i + 1, counts))}</div>`}`;
+// How many events came to the operators of a row and left them. Those of a declaration loop are one row for many streams.
+function flow(row, flowing) {
+  const counted = row.operators.map(o => flowing.get(`${o.stream} ${o.position}`)).filter(Boolean), streams = [...Map.groupBy(counted, c => c.stream).values()];
+  return counted.length ? { in: total(streams.map(s => s[0]), 'events_in'), out: total(streams.map(s => s.at(-1)), 'events_out'),
+    steps: counted.map(c => `${c.stream}, ${c.operator}: ${count(c.events_in)} in, ${count(c.events_out)} out`) } : null;
+}
+const passage = f => f ? html`<span class="count" title="${f.steps.slice(0, 20).join('\n')}">${count(f.in)} in, ${count(f.out)} out</span>` : '';
+
+// `ended`: line -> how many of the last inputs end there. That is said beside the first operator of the line that keeps some back.
+function code(rows, { ended, flowing }) {
+  const flows = rows.map(row => flow(row, flowing)), stoppers = new Map();
+  rows.forEach((row, i) => { if (!stoppers.has(row.line) && flows[i]?.in > flows[i]?.out && row.operators[0].name !== 'from') stoppers.set(row.line, i); });
+  const isEnd = (row, i) => ended.has(row.line) && (stoppers.has(row.line) ? stoppers.get(row.line) === i : row.isFirst);
+  return html`<div class="code">${rows.map((row, i) => html`<div><span>${row.isFirst ? row.line : ''}</span><code>${colour(row.text)}</code><span class="counts">${
+    isEnd(row, i) ? mark(ended.get(row.line), row.line) : ''}${passage(flows[i])}</span></div>`)}</div>`;
+}
+const program = (rows, counts, problem) => html`<header><h2>Program</h2></header>${rows ? code(rows, counts) : html`<p class="empty pad">${problem || 'Reading …'}</p>`}`;
 
 export function mount(root, [group, name]) {
-  const path = `${group}/${name}`, shown = { base: name.replace(/#\d+$/, ''), version: 0, refused: '' };
-  let source = null, isGone = false, problem = '', again = 0, isLeft = false;
+  const path = `${group}/${name}`, shown = { base: baseOf(name), version: 0, refused: '' };
+  let rows = null, isGone = false, problem = '', again = 0, isLeft = false, loads = 0, loaded = null;
   const counts = { ended: new Map(), flowing: new Map() };
   render(root, html`<div id="head"></div><div class="two"><section class="panel" id="program"></section>
     <section class="panel" id="live"></section><section><h2>What happened to it</h2><ol class="brief" id="past"></ol></section></div>`);
@@ -84,21 +102,28 @@ export function mount(root, [group, name]) {
     render($('#head'), !isGone && p ? head(p, shown)
       : html`<p class="crumb"><a href="#/pipelines">Pipelines</a></p><h1>${path}</h1><p class="empty">${problem || 'Looking for it …'}</p>`);
     $('.two', root).hidden = isGone;
-    render($('#program'), program(source, counts, problem));
+    render($('#program'), program(rows, counts, problem));
     render($('#past'), mine.length ? html`${mine.map(past)}` : html`<li><span class="empty">Nothing in the history.</span></li>`);
   };
   const load = async () => {
+    const mine = ++loads;
+    clearTimeout(again);
     try {
-      const g = await get(`/pipeline-groups/${encodeURIComponent(group)}`);
-      source = g.sources[shown.base] ?? null;
-      shown.version = g.version;
-      isGone = source === null;
-      problem = isGone ? `Group ${group} has no pipeline ${name}.` : '';
+      const answer = await get(`/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}/operators`);
+      if (mine !== loads) return;
+      [rows, shown.version, isGone, problem] = [layout(answer), answer.version, false, ''];
     } catch (e) {
+      if (mine !== loads) return;
       isGone = e.status === 404;
       problem = e.message;
       if (!isGone && !isLeft) again = setTimeout(load, RETRY_MS);
     }
+    update();
+  };
+  const look = () => {                                     // another program comes with another epoch, once that runs
+    const p = state.byId.get(path), now = `${p?.pipeline_id} ${p?.epoch} ${p?.status}`;
+    if (now !== loaded) load();
+    loaded = now;
     update();
   };
   root.onchange = async e => {
@@ -113,14 +138,14 @@ export function mount(root, [group, name]) {
   const [untrace, showLine] = trace($('#live'), [group, name], rules => {
     counts.ended = new Map();
     for (const { line, n } of rules) counts.ended.set(line, (counts.ended.get(line) || 0) + n);
-    render($('#program'), program(source, counts, problem));
+    render($('#program'), program(rows, counts, problem));
   });
   $('#program').onclick = e => { if (e.target.dataset.line) showLine(Number(e.target.dataset.line)); };
   const uncount = watchOperators(path, operators => {
-    counts.flowing = flow(operators);
-    render($('#program'), program(source, counts, problem));
+    counts.flowing = new Map(operators.map(o => [`${o.stream} ${o.position}`, o]));
+    render($('#program'), program(rows, counts, problem));
   });
-  load();
-  const stop = watch(update);
+  look();
+  const stop = watch(look);
   return () => { isLeft = true; stop(); untrace(); uncount(); clearTimeout(again); root.onchange = null; };
 }

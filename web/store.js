@@ -37,7 +37,7 @@ export const refresh = () => guarded(async () => {
   state.workers = workers.workers;
   state.pipelines = topology.groups.flatMap(g => g.pipelines.map(p => {
     const path = `${g.group_name}/${p.name}`;
-    return { ...p, group: g.group_name, path, ...counters.get(path), state: word(p) };
+    return { ...p, group: g.group_name, path, base: baseOf(p.name), ...counters.get(path), state: word(p) };
   }));
   state.pipelines.sort((a, b) => order.compare(a.path, b.path));
   state.byId = new Map(state.pipelines.map(p => [p.path, p]));
@@ -46,9 +46,12 @@ export const refresh = () => guarded(async () => {
 // A move that cannot arrive because of its connector is a wait, whatever it is called.
 const STATES = { Running: 'run', Migrating: 'move', Deploying: 'wait', Failed: 'fail', Quarantined: 'stop', Stopped: 'no' };
 const word = p => p.status === 'Migrating' && p.error ? 'wait' : STATES[p.status] || 'wait';
+export const baseOf = name => name.replace(/#\d+$/, '');       // replicas are px#0, px#1
+export const replicas = (group, base) => state.pipelines.filter(p => p.group === group && p.base === base);
+export const total = (list, key) => list.reduce((sum, p) => sum + (p[key] || 0), 0);
 // The workers that run a pipeline of this group, with all its replicas.
 export const homes = group => name => {
-  const ids = state.pipelines.filter(p => p.group === group && p.name.replace(/#\d+$/, '') === name).map(p => p.worker_id || 'no worker');
+  const ids = replicas(group, name).map(p => p.worker_id || 'no worker');
   return [...new Set(ids)].join(', ');
 };
 export const WORDS = { run: 'runs', move: 'moves', wait: 'waits', fail: 'failed', stop: 'quarantined', no: 'stopped' };
@@ -112,6 +115,13 @@ async function past() {
   }
 }
 
+// A large group alone fills the newest events with its placements: deployments before those are asked for by themselves.
+async function deployments(known) {
+  const answers = await Promise.all(['group_created', 'group_updated'].map(kind => get(`/events?last=50&kind=${kind}`)));
+  const seen = new Set(known.filter(e => /^group_/.test(e.kind)).map(e => e.index));
+  return answers.flatMap(answer => answer.events).filter(e => e.index <= known[0]?.index && !seen.has(e.index)).sort((a, b) => a.index - b.index);
+}
+
 let focus = null, reopen = () => {};
 
 // The stream also brings what the operators of this pipeline count, until the function that is returned is called.
@@ -126,6 +136,7 @@ export async function start() {
   let applied = 0;
   await guarded(async () => {
     [state.events, place.since] = await past();
+    state.events.unshift(...await deployments(state.events));
     state.losses = (await Promise.all(LOSSES.map(kind => get(`/events?last=100&kind=${kind}`)))).flatMap(answer => answer.events);
     await connectors();
   });

@@ -1,9 +1,7 @@
 // What would these events become, and what do they become now? Nothing is published: a coordinator runs both programs aside.
 import { html, icon, plural } from './dom.js';
-import { send, stream } from './api.js';
+import { send } from './api.js';
 import { ICONS, sentence } from './trace.js';
-
-const TAKEN = 20, TAKE_S = 10;
 
 // A line is a topic, a blank and a payload.
 const parse = lines => lines.split('\n').map(l => l.trim()).filter(Boolean).map(l => {
@@ -11,23 +9,18 @@ const parse = lines => lines.split('\n').map(l => l.trim()).filter(Boolean).map(
   return { topic, payload: l.slice(topic.length).trim() };
 });
 
-// The next inputs of a pipeline that runs, as such lines. Those that are shown in part are no use.
-export async function live(path, isWanted) {
-  const taken = [];
-  for await (const [kind, t] of stream(`/pipelines/${path}/trace?for=${TAKE_S}`, new AbortController().signal, 2000 * TAKE_S)) {
-    if (kind === 'input' && t.payload === null) throw new Error('This takes the key of an operator: payloads are data.');
-    if (kind === 'input' && !t.truncated) taken.push(`${t.topic} ${t.payload.replace(/\s+/g, ' ')}`);
-    if (taken.length === TAKEN || !isWanted()) break;
+// `events`: a list, or "live". Returns [{ topic, payload, now, before }] with lists of results; `before` undefined: no program to compare with.
+async function run(source, against, events) {
+  const { after, before, live } = await send('POST', '/trial', { source, against, events });
+  if (live && !live.events.length) {
+    throw new Error(live.too_long ? `${plural(live.too_long, 'input')} came, too long to be taken. Paste one.` : 'No input came within 4 s. Try again, or paste one.');
   }
-  return taken.join('\n');
+  const of = (program, i) => program?.valid ? program.results.filter(r => r.message === i) : undefined;
+  return (live?.events || events).map((event, i) => ({ ...event, now: of(after, i) || [], before: of(before, i) }));
 }
-
-// [{ topic, payload, now, before }]: lists of results; `before` undefined: no program to compare with.
-export async function tried(source, against, lines) {
-  const events = parse(lines), answer = events.length ? await send('POST', '/trial', { source, against, events }) : null;
-  const of = (run, i) => run?.valid ? run.results.filter(r => r.message === i) : undefined;
-  return events.map((event, i) => ({ ...event, now: of(answer.after, i) || [], before: of(answer.before, i) }));
-}
+export const tried = async (source, against, lines) => (lines.trim() ? run(source, against, parse(lines)) : []);
+// The next inputs of the pipeline that runs, as such lines.
+export const live = async (source, against) => (await run(source, against, 'live')).map(t => `${t.topic} ${t.payload.replace(/[\r\n]+/g, ' ')}`).join('\n');
 
 // A payload is told only if it is another one than came in.
 const one = (r, payload) => `${sentence(r)}${r.payloads.filter(p => p !== payload).map(p => ` ${p}`)}`;

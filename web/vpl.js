@@ -1,4 +1,4 @@
-// Just enough of VPL to colour a program.
+// Just enough of VPL to colour a program, and to complete its words.
 import { html, raw } from './dom.js';
 const TOKEN = /(#[^\n]*|\/\*[\s\S]*?\*\/)|("(?:[^"\\]|\\[\s\S])*"?)|(\d+(?:\.\d+)?(?:ns|us|ms|[smhd])?\b)|([A-Za-z_]\w*)|(\s+)|([\s\S])/g;
 const KEYWORD = /^(stream|event|connector|type|let|const|var|fn|pattern|import|and|or|not|in|is|if|then|else|true|false|null|return|for|while|emit|extends)$/;
@@ -11,4 +11,17 @@ export function colour(text) {
     if (token.trim()) before = token;
   }
   return raw(out);
+}
+
+export const OPERATORS = `from where to emit select window aggregate partition_by having distinct changed debounce throttle limit first lookup on within not filter
+  print log process allowed_lateness watermark context`.split(/\s+/);
+
+// [[word, what it lacks]]: operators behind a dot, connectors in .from( and .to(. Nothing in strings and comments, nor within a word.
+export function completions(text, at, connectors) {
+  const line = text.slice(text.lastIndexOf('\n', at - 1) + 1, at), [, comment, string] = [...line.matchAll(TOKEN)].at(-1) || [];
+  if (comment || string || /\w/.test(text[at] || '')) return [];
+  const operator = line.match(/(?:^\s*|\)|\b[A-Z]\w*)\.(\w*)$/), connector = line.match(/\.(?:from|to)\(\s*(\w*)$/), begun = (operator || connector)?.[1];
+  const names = () => [...[...text.matchAll(/^connector\s+(\w+)/gm)].map(m => m[1]), ...connectors.map(c => c.name)];
+  const words = operator ? OPERATORS : connector ? [...new Set(names())] : [], end = operator && text[at] !== '(' ? '(' : '';
+  return words.filter(word => word.startsWith(begun) && word + end !== begun).slice(0, 8).map(word => [word, word.slice(begun.length) + end]);
 }

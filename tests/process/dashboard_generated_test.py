@@ -13,7 +13,7 @@ from tests.harness.process import wait_until
 WORKERS, GROUPS, EACH = (0, 1, 2, 3, 4, 7, 10, 11), 10, 100
 SOURCE = '# Warn above 80 bar.\nstream High = Press.from(plant, topic: "press/+")\n    .where(running == true)\n    .where(pressure > 80)\n    .to(plant, topic: "high")\n'
 SCREENS = {"": "Doubled", "pipelines": "hall-0/press-3", "p/hall-0/press-3": "pressure > 80", "g/hall-0": "Pipeline press-0: new",
-           "deploy/hall-0/press-3": "no problems", "connectors": "plant", "events": "was created", "cluster": "edge-7"}
+           "deploy/hall-0/press-3": "no problems", "connectors": "plant", "events": "hall-0 was created", "cluster": "edge-7"}
 KEY_CODES = {"Tab": 9, "Enter": 13, "Escape": 27, "End": 35, "ArrowLeft": 37, "ArrowRight": 39, "ArrowDown": 40}
 
 

@@ -1,5 +1,7 @@
 """The dashboard in a real browser, on a real cluster."""
+import contextlib
 import gzip
+import itertools
 import json
 import os
 import random
@@ -10,6 +12,7 @@ import urllib.request
 
 import pytest
 
+from tests.api.scripted_worker import ScriptedWorker
 from tests.harness.browser import Page
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
@@ -183,6 +186,17 @@ def test_a_first_program_can_be_deployed_as_it_stands(deployed, page):
     assert deployed.api().get("pipeline-groups/alerts").json["sources"]["hot"].startswith("# Keep what is hot")
 
 
+def test_a_name_that_cannot_be_is_refused_in_words_and_a_link_leads_to_its_connector(deployed, page):
+    page.open(f"{deployed.coordinators[0].url}/ui/#/deploy")
+    page.wait_text("no problems", "#check")
+    for name, selector, said in ("炉 <b>", "#go", "name must match [A-Za-z0-9]"), ("oven", "#place", "goes to w1"):
+        page.run(f"(e => {{ e.value = '{name}'; e.dispatchEvent(new Event('input', {{bubbles: true}})); }})(document.querySelector('#group'))")
+        page.wait_text(said, selector)
+    assert "must match" not in page.text("#go")
+    page.run("location.hash = '#/connectors/mq'")
+    page.wait_text("mq", "main [aria-current]")
+
+
 def change_source(page, old, new):
     page.run(f"""(() => {{ const s = document.querySelector('#source'); s.value = s.value.replace('{old}', '{new}');
         s.dispatchEvent(new Event('input', {{bubbles: true}})); }})()""")
@@ -204,10 +218,11 @@ def test_events_are_tried_before_a_change_is_deployed(deployed, page):
     page.wait_text("same as what runs")
     change_source(page, "50.0", "60.0")
     page.wait_text("Pipeline p1: changes, and starts anew on w1. 3 other pipelines are not touched", "#change")
-    page.run("document.querySelector('#take').click()")
+    assert page.run("[...document.querySelectorAll('.diff mark')].map(m => m.textContent)") == ["50", "60"]
     source = Source(deployed.broker.port, [])
 
     def publish_until_taken():
+        page.run("document.querySelector('#events').value || document.querySelector('#take').click()")
         source.client.publish("in/1", '{"event_type":"SensorReading","temperature":55.5,"note":"<script>alert(1)</script>"}', qos=1).wait_for_publish(10)
         return "end otherwise than now" in page.text("#try")
     wait_until(publish_until_taken, 60, "live inputs to be tried")
@@ -234,6 +249,8 @@ def test_inputs_are_shown_with_what_stops_them(single, page):
     page.wait_text("temperature was 20.5", "#reasons")
     page.wait_text("1 end here", "#program")
     page.wait_text("2 in, 1 out", "#program")
+    page.wait_text(".where(temperature > 50.0)", "#program .code > :nth-child(2)")          # one line, and a row for each of its operators
+    assert "1 end here" in page.text("#program .code > :nth-child(2)") and "2 in, 1 out" in page.text("#program .code > :nth-child(2)")
     assert page.run("document.querySelectorAll('#trace img').length") == 0 and page.run("document.querySelectorAll('#trace li').length") == 3
     for clicked, shown in (("[data-line]", 1), ("#line", 3), ("[data-fate=no]", 1)):
         assert page.run(f"document.querySelector('{clicked}').click(); document.querySelectorAll('#trace li').length") == shown, clicked
@@ -306,6 +323,87 @@ def test_a_group_shows_its_versions_and_goes_back_after_saying_what_will_happen(
     assert page.problems == []
 
 
+def test_replicas_are_one_row_and_a_screen_follows_an_update(deployed, page):
+    def put(limit):
+        program = filter_program("in/r", "out/r").replace("50.0", limit)
+        assert deployed.api().put("pipeline-groups/shared?wait=9", {"pipelines": [{"name": "many", "source": program, "replicas": 3}]}).taken()
+    put("51.0")
+    page.open(f"{deployed.coordinators[0].url}/ui/#/pipelines/shared")
+    wait_until(lambda: page.text("#rows .why") == "3 replicas", 60, "one row for all")
+    assert page.run("[...document.querySelectorAll('#rows a')].map(a => a.textContent)") == ["shared/many"]
+    page.run("document.querySelector('#rows a').click()")
+    page.wait_text("many#2 on w1", "#replicas")
+    page.wait_text("51.0", "#program")
+    put("52.0")
+    page.wait_text("52.0", "#program")
+    assert page.problems == []
+
+
+def test_a_program_with_a_password_is_edited_and_its_words_are_completed(deployed, page):
+    program = f'connector own = mqtt(host: "127.0.0.1", port: {deployed.broker.port}, password: "s3cret")\nstream A = B.from(own, topic: "in/own")'
+    assert deployed.api().put("pipeline-groups/own?wait=9", {"pipelines": [{"name": "p", "source": program}]}).taken()
+    page.open(f"{deployed.coordinators[0].url}/ui/#/deploy/own/p")
+    page.wait_text("same as what runs")
+    page.run("(s => { s.focus(); s.selectionStart = s.value.length; })(document.querySelector('#source'))")
+    for typed, offered in (".w", "where window within watermark"), ("x > 1).to(", "own mq"):
+        page("Input.insertText", text=typed)
+        assert page.text("#offers").startswith(offered.replace(" ", "\n"))
+        page("Input.dispatchKeyEvent", type="keyDown", key="Tab", windowsVirtualKeyCode=9)
+    page("Input.insertText", text=', topic: "out/own")')
+    page.wait_text("Pipeline p: changes, and starts anew on w1", "#change")
+    page.run("document.querySelector('#deploy').click()")
+    page.wait_text("Runs after", "#go")
+    edited = {"name": "own", "pipelines": [{"name": "p", "source": program + '.where(x > 1).to(own, topic: "out/own")'}]}
+    assert deployed.api().post("explain", edited).json["changes"] is False
+    built = re.findall(r'^X\(\w+, "(\w+)", \w+, true,', (ROOT / "common/vpl/operator_names.def").read_text(), re.M)
+    assert sorted(page.run("import('./vpl.js').then(vpl => vpl.OPERATORS)")) == sorted([*built, "from"])
+    assert page.problems == []
+
+
+# Requests go out, and their answers wait until they are let in: as they came, or as a failure. What the page plans for later then is counted.
+HOLD = """window.hold = (part, fails) => {
+  const real = fetch, later = setTimeout, held = window.held = [], turn = () => new Promise(done => later(done));
+  window.fetch = async (url, options) => {
+    const response = await real(url, options);
+    if (!url.includes(part)) return response;
+    const body = await response.json();
+    await new Promise(go => held.push(go));
+    return fails ? { ok: false, status: 500, json: async () => ({ error: 'late' }) } : { ok: response.ok, status: response.status, json: async () => body };
+  };
+  window.letIn = async () => {
+    const main = document.querySelector('main'), before = main.innerHTML, effects = [];
+    window.fetch = url => effects.push(url) && new Promise(() => {});
+    window.setTimeout = work => effects.push(`${work}`);
+    for (const go of held) go();
+    for (let i = 0; i < 1000; i++) await null;                     // all that follows from them, and nothing else: no other task runs meanwhile
+    if (main.innerHTML !== before) effects.push('drawn');
+    Object.assign(window, { fetch: real, setTimeout: later });
+    await turn();
+    return effects;
+  };
+}"""
+# The screen, the request whose answer is late, and what is clicked to make it.
+LATE = [("deploy/filters/p0", "/history", None), ("deploy/filters/p0", "/validate", None), ("deploy/filters/p0", "/explain", None),
+        ("p/filters/p0", "/operators", None), ("g/filters", "/history", None), ("pipelines/worker:idle", "drain", "[data-act]")]
+
+
+def test_an_answer_that_comes_when_its_screen_was_left_does_nothing(deployed, page):
+    with contextlib.closing(ScriptedWorker(deployed.coordinators[0], "idle", max_pipelines=1)) as idle:
+        idle.join()
+        page.open(f"{deployed.coordinators[0].url}/ui/#/connectors")
+        page.wait_text("mq", "main.screen-connectors")
+        page.run(HOLD)
+        for (screen, part, button), fails in itertools.product(LATE, ("false", "true")):
+            page.run(f"hold('{part}', {fails}); location.hash = '#/{screen}'")
+            if button:
+                wait_until(lambda b=button: page.run(f"(b => (b?.click(), Boolean(b)))(document.querySelector('{b}'))"), 60, button)
+            wait_until(lambda: page.run("held.length"), 60, f"the answer to {part}")
+            page.run("location.hash = '#/connectors'")
+            page.wait_text("mq", "main.screen-connectors")
+            assert (page.run("letIn()"), page.problems) == ([], []), (screen, part, fails)
+    assert deployed.api().delete("workers/idle?force=true").status in (200, 202)
+
+
 def test_text_of_events_and_names_is_never_markup(deployed, page):
     api = deployed.api()
     assert api.post("connectors", {"name": "odd", "connector_type": "mqtt", "params": {"host": "<img src=x onerror=alert(1)>"}, "description": "<b>bold</b>"}).status == 201
@@ -371,9 +469,10 @@ def test_a_key_that_is_taken_away_is_said_and_a_viewer_sees_fates_but_no_payload
         page.run("location.hash = '#/deploy/filters/p0'")
         page.wait_text("Take the next inputs", "#try")
         page.run("document.querySelector('#take').click()")
-        source = Source(guarded.broker.port, ["in/0"])
-        wait_until(lambda: source.publish(1) and "This takes the key of an operator" in page.text("#try"), 60, "the refusal")
-        source.close()
+        page.wait_text("This takes the key of an operator", "#try")
+        page.run("""(e => { e.value = 'in/0 {"event_type":"SensorReading","temperature":1}'; e.dispatchEvent(new Event('input', {bubbles: true})); })
+            (document.querySelector('#events'))""")
+        page.wait_text("no: temperature > 50.0 is false (temperature = 1)", "#try")
         path.write_text(json.dumps({"keys": keys[:1]}))
         guarded.coordinators[0].process.signal(signal.SIGHUP)
         page.wait_text("The key of this tab is refused", "#notice")
