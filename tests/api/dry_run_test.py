@@ -54,6 +54,20 @@ def test_an_update_does_what_its_dry_run_says(fresh, joined):
     is_error(api.request("PUT", "pipeline-groups/g?dry_run=1", wanted, {"if-match": '"1"'}), 412, "version_mismatch")
 
 
+def test_who_runs_with_an_older_connector_is_taken_along(fresh, joined):
+    api, worker = fresh.coordinators[0].api, joined(fresh.coordinators[0], "w-1")
+    fresh.add_mqtt_connector(url="mqtt://127.0.0.1:9")
+    wanted, start = spec("g", source='stream A = B.from(mq, topic: "in")'), worker._start
+    assert api.put("pipeline-groups/g", wanted).status == 201
+    settled(api, 1)
+    worker._start = lambda a: worker.report(a["pipeline_id"], a["epoch"], "failed", error="no") if "elsewhere" in str(a) else start(a)
+    assert api.put("connectors/mq", {"name": "mq", "connector_type": "mqtt", "params": {"url": "mqtt://elsewhere"}}).status == 200
+    wait_until(lambda: api.get("pipeline-groups/g").json["rollout"]["state"] == "rolled_back", 60, "the way back")
+    assert dry(api, wanted)["pipelines"] == [{"name": "px", "change": None}]              # a PUT of the same does nothing
+    wanted["pipelines"].append({"name": "py", "source": SOURCE})
+    assert [(p["change"], p["restarts"]) for p in dry(api, wanted)["pipelines"]] == [("connector", True), ("new", False)]
+
+
 @pytest.mark.parametrize("query", ["dry_run=yes", "dry_run=", "dry_run", "dry_run=TRUE", "dry_run=true%00", "dry-run=true", "dry_run=false&dry_run=true"])
 def test_what_is_not_understood_deploys_nothing(api, query):
     is_error(api.request("PUT", f"pipeline-groups/never?wait=0&{query}", spec("never")), 400, "invalid_parameter")

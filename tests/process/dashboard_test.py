@@ -384,13 +384,16 @@ HOLD = """window.hold = (part, fails) => {
 }"""
 # The screen, the request whose answer is late, and what is clicked to make it.
 LATE = [("deploy/filters/p0", "/history", None), ("deploy/filters/p0", "/validate", None), ("deploy/filters/p0", "/explain", None),
-        ("p/filters/p0", "/operators", None), ("g/filters", "/history", None), ("pipelines/worker:idle", "drain", "[data-act]")]
+        ("p/filters/p0", "/operators", None), ("g/filters", "/history", None), ("pipelines/worker:w1", "drain", "[data-act]")]
 
 
-def test_an_answer_that_comes_when_its_screen_was_left_does_nothing(deployed, page):
-    with contextlib.closing(ScriptedWorker(deployed.coordinators[0], "idle", max_pipelines=1)) as idle:
-        idle.join()
-        page.open(f"{deployed.coordinators[0].url}/ui/#/connectors")
+def test_an_answer_that_comes_when_its_screen_was_left_does_nothing(page):
+    with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=["--ping-misses", "1000", "--heartbeat-timeout", "600"]) as cluster, \
+            contextlib.closing(ScriptedWorker(cluster.coordinators[0], "w1")) as worker:
+        worker.join()
+        cluster.add_mqtt_connector(url="mqtt://127.0.0.1:9")
+        assert cluster.api().put("pipeline-groups/filters", {"pipelines": [{"name": "p0", "source": filter_program("in", "out")}]}).status == 201
+        page.open(f"{cluster.coordinators[0].url}/ui/#/connectors")
         page.wait_text("mq", "main.screen-connectors")
         page.run(HOLD)
         for (screen, part, button), fails in itertools.product(LATE, ("false", "true")):
@@ -401,7 +404,6 @@ def test_an_answer_that_comes_when_its_screen_was_left_does_nothing(deployed, pa
             page.run("location.hash = '#/connectors'")
             page.wait_text("mq", "main.screen-connectors")
             assert (page.run("letIn()"), page.problems) == ([], []), (screen, part, fails)
-    assert deployed.api().delete("workers/idle?force=true").status in (200, 202)
 
 
 def test_text_of_events_and_names_is_never_markup(deployed, page):
@@ -467,7 +469,7 @@ def test_a_key_that_is_taken_away_is_said_and_a_viewer_sees_fates_but_no_payload
         page.wait_text("in/0", "#trace")
         assert "SensorReading" not in page.text("#trace")
         page.run("location.hash = '#/deploy/filters/p0'")
-        page.wait_text("Take the next inputs", "#try")
+        page.wait_text("stays on w1", "#place")
         page.run("document.querySelector('#take').click()")
         page.wait_text("This takes the key of an operator", "#try")
         page.run("""(e => { e.value = 'in/0 {"event_type":"SensorReading","temperature":1}'; e.dispatchEvent(new Event('input', {bubbles: true})); })
@@ -567,7 +569,7 @@ def test_a_screen_reader_finds_its_way_through_a_plant_in_trouble(plant, page):
         if screen == "deploy/ovens/hot":
             page.wait_text("same as what runs")
             change_source(page, "80 and", "70 and")
-            page.run("document.querySelector('#take').click()")
+            wait_until(lambda s=sight: s in page.text("#try") or page.run("document.querySelector('#take').click()"), 120, "live inputs to be tried", every=0.5)
         page.wait_text(sight, "main")
         assert page.faint_texts() == [], screen
         parts = spoken(page, screen)
