@@ -89,7 +89,7 @@ TEST(errors_have_one_shape_whatever_the_text)
 {
     struct text_builder out = { 0 };
     api_append_error(&out, "a \"b\" \\ \n \xC3\xA9 \xFF\xC3", "some_code", "r-1", ",\"limit_bytes\":5");
-    CHECK_STR(text_builder_cstr(&out), "{\"error\":\"a \\\"b\\\" \\\\ \\n \xC3\xA9 \xEF\xBF\xBD\xEF\xBF\xBD\",\"code\":\"some_code\","
+    CHECK_STR(text_builder_cstr(&out), "{\"error\":\"a \\\"b\\\" \\\\ \\\\u000a \xC3\xA9 \xEF\xBF\xBD\xEF\xBF\xBD\",\"code\":\"some_code\","
                                        "\"request_id\":\"r-1\",\"limit_bytes\":5}");
     text_builder_free(&out);
 }
