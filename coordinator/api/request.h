@@ -78,6 +78,7 @@ struct request {
     uint64_t deadline_ms;                          /* monotonic */
     bool is_stream;                                /* it holds one of the places for streams */
     bool is_forwarded;                             /* a peer sent it: never send it on */
+    bool is_dry_run;                               /* of a write: it is a read, and stays here */
     bool is_unconfirmed;                           /* a write, executed here, and nothing proves yet that this node still leads */
     uint32_t attempts;                             /* of a handler that starts over */
     uint32_t forwarded_to;                         /* node that has the request */
