@@ -29,6 +29,7 @@ struct run_origin {                      /* what the assigned epoch goes on from
 struct run_standby {                     /* another worker that follows this one: it has all that the pipeline remembers, and runs it if this one dies */
     uint64_t epoch;                      /* at which it would; 0: there is none */
     const char *url;                     /* where it takes what comes in; has the ticket for that */
+    bool may_fence;                      /* the coordinators know what to do when it says RUN_STALE */
 };
 
 struct run_assignment {
@@ -44,6 +45,7 @@ struct run_assignment {
     uint32_t connectors_count;
     const char *partition_key;           /* optional */
     struct run_dead_letter dead_letter;
+    const char *state_disk;              /* optional: "lazy", "sync" or "off", instead of what the worker does by itself */
     bool is_held;                        /* prepare it, but connect only when the same epoch comes without this */
     bool is_standby;                     /* held: it follows the worker that runs the pipeline, which comes by itself */
     bool must_reach;                     /* held: prepared only if its brokers can be reached, else starting with the cause */

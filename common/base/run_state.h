@@ -12,14 +12,15 @@
     X(STOPPED, "stopped") \
     X(FENCED, "fenced")     /* the broker gave its session to another client */ \
     X(PREPARED, "prepared") /* ready to connect, for an assignment on hold */ \
-    X(DRAINED, "drained")   /* stopped for good: of an assignment that drains, nothing is left in its broker sessions, and they have ended */
+    X(DRAINED, "drained")   /* stopped for good: of an assignment that drains, nothing is left in its broker sessions, and they have ended */ \
+    X(STALE, "stale")       /* it was a standby, and who ran the pipeline has gone on without it: it has published nothing */
 
 enum run_state {
 #define X(name, word) RUN_##name,
     RUN_STATES(X)
 #undef X
 };
-enum { RUN_STATES_COUNT = RUN_DRAINED + 1 };
+enum { RUN_STATES_COUNT = RUN_STALE + 1 };
 static const char *const run_state_words[] = {
 #define X(name, word) word,
     RUN_STATES(X)

@@ -83,7 +83,8 @@ void standby_end_all(struct change *change, struct worker *worker, const char *w
 /* The worker has more to run than it has room for: some standbys go. */
 void standby_make_room(struct change *change, struct worker *worker);
 /* From now on who asks for what the pipeline remembers finds it there. */
-void standby_has_taken_over(struct instance *instance, const struct worker *worker, uint64_t epoch);
+void standby_was_stale(struct change *change, struct instance *instance);
+void standby_has_taken_over(const struct change *change, struct instance *instance, const struct worker *worker, uint64_t epoch);
 /* The current worker runs the instance no more. True: its standby was in sync, and is the target of a failover from here on. */
 bool standby_take_over(struct change *change, struct instance *instance, const char *migration_id);
 /* A planned move to the standby. True: it was in sync, and the current worker is told to stop. So no state travels, and the current

@@ -212,6 +212,8 @@ const struct fields *instance_fields(void)
         U64_FIELD(sessions_lost_epoch),
         TEXT_FIELD(ran_on),
         U64_FIELD(ran_epoch),
+        TEXT_FIELD(ran_before_on),
+        U64_FIELD(ran_before_epoch),
         LIST_FIELD(heir_fields, heirs),
         BOOL_FIELD(can_remember),
         BOOL_FIELD(target_follows),

@@ -25,6 +25,7 @@ struct spec_pipeline {
     struct label_list worker_selector;
     uint32_t replicas;                 /* from 1 */
     char *partition_key;               /* NULL: none */
+    char *state_disk;                  /* "lazy", "sync", "off"; NULL: as its worker likes */
 };
 
 struct spec_route {

@@ -3,7 +3,8 @@
  *
  * The log decides. Once the current worker has said that its standby is in sync it publishes nothing that this one does not know, until it is told that
  * the standby is none any more. So if the loss of the current worker comes first in the log, the standby has everything; if the end of the standby does,
- * nobody will look for anything there. What else is assigned ends it, but for a planned move to a third worker: until the source has stopped the standby
+ * nobody will look for anything there. Only behind a fence at the broker it goes on unasked: then the standby says that it is stale.
+ * What else is assigned ends it, but for a planned move to a third worker: until the source has stopped the standby
  * is next if that dies, and after that if the target says that it did not get what the source had. And for an update in
  * place: it follows what ran before, until the worker asks for its end in order to replace that. */
 #include "common/base/mem.h"
@@ -108,8 +109,12 @@ void standby_make_room(struct change *change, struct worker *worker)
         standby_end(change, container_of(worker->standbys.previous, struct instance, standby.node), "its worker had no room for it any more", false);
 }
 
-void standby_has_taken_over(struct instance *instance, const struct worker *worker, uint64_t epoch)
+void standby_has_taken_over(const struct change *change, struct instance *instance, const struct worker *worker, uint64_t epoch)
 {
+    if (change->c->format >= CONTROL_FORMAT_FENCE) {
+        mem_replace(&instance->ran_before_on, instance->ran_on);
+        instance->ran_before_epoch = instance->ran_epoch;
+    }
     instance_forget_heirs(instance, epoch);
     instance->ran_epoch = epoch;
     mem_replace(&instance->ran_on, worker->id);
@@ -122,8 +127,23 @@ void standby_step_in(struct change *change, struct instance *instance, const cha
     bool is_former = instance_is_former_followed(instance);
     release(change, instance);
     if (is_former) rollout_put_off(change, instance);
-    standby_has_taken_over(instance, worker, epoch);
+    standby_has_taken_over(change, instance, worker, epoch);
     instance_fail_over(change, instance, worker, epoch, migration_id);
+}
+
+/* The loss of the current worker came first in the log, but that one had gone on behind its fence (worker/host/fence.h). It has kept what it
+ * remembers; who has got anything from the standby since has the past. */
+void standby_was_stale(struct change *change, struct instance *instance)
+{
+    static const char why[] = "its standby was stale: the worker that ran it had gone on alone";
+    instance_forget_heirs(instance, instance->last_epoch);
+    mem_replace(&instance->ran_on, instance->ran_before_on);
+    instance->ran_epoch = instance->ran_before_epoch;
+    instance->has_state = true;
+    history_add_instance(change, HISTORY_STANDBY_FAILED, instance, why);
+    standby_end(change, instance, NULL, false);
+    instance_unplace(change, instance, INSTANCE_DEPLOYING, why);
+    instance_set_status(change, instance, INSTANCE_FAILED, why);
 }
 
 /* Once the source of a move has stopped, its target may run already. */
@@ -269,7 +289,8 @@ void standby_told(struct change *change, struct instance *instance, const struct
 const struct worker *instance_keeper(const struct control *c, const struct instance *instance)
 {
     const struct worker *worker = instance_can_remember(instance) ? control_worker(c, instance->ran_on) : NULL;
-    return worker != NULL && worker->keeps_state ? worker : NULL;
+    bool went_on_alone = instance->ran_before_epoch == instance->ran_epoch;              /* it lived a moment ago, and may only be cut off */
+    return worker != NULL && (worker->keeps_state || went_on_alone) ? worker : NULL;
 }
 
 /* ---- why there is none ---- */

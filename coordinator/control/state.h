@@ -166,6 +166,8 @@ struct instance {
     uint64_t sessions_lost_epoch;      /* and of which epoch */
     char *ran_on;                      /* worker that ran it last, or said that it remembers something; NULL: none */
     uint64_t ran_epoch;                /* at this epoch */
+    char *ran_before_on;               /* what these two were when a standby last took over; NULL: none has */
+    uint64_t ran_before_epoch;         /* ran_epoch again: that standby was stale */
     struct { struct heir *items; uint32_t count; } heirs;    /* of later epochs, the oldest first */
     bool can_remember;                 /* its operators, once they have inputs: no coordinator may be there to hear of the first one */
     bool has_state;                    /* its operators remember something */
@@ -277,6 +279,8 @@ struct history_event {
 #define CONTROL_FORMAT_SILENT 7u       /* what lives twice does not wait until a silent worker is given up */
 #define CONTROL_FORMAT_WAITING 7u      /* a standby stays while an update waits, and while a third worker is tried for a connector */
 #define CONTROL_FORMAT_AFFINITY 7u     /* an update takes a pipeline to the worker that it newly names */
+#define CONTROL_FORMAT_FENCE 7u        /* a standby that is given a pipeline may say that it is stale */
+#define CONTROL_FORMAT_DISK 7u         /* a pipeline says what is written to the disk */
 #define CONTROL_FORMAT_LOSS 7u         /* the events of a loss say how long it took */
 
 struct member {

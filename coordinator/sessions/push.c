@@ -119,13 +119,14 @@ static struct run_origin origin_of(const struct control *control, const struct i
 }
 
 /* For the worker that runs it. */
-static struct run_standby standby_of(const struct instance *instance, uint64_t epoch, struct arena *arena)
+static struct run_standby standby_of(const struct control *control, const struct instance *instance, uint64_t epoch, struct arena *arena)
 {
     const struct standby *standby = &instance->standby;
     if (standby->worker == NULL || epoch != instance->current.epoch) return (struct run_standby){ 0 };
     OWNED(text_builder) url = { 0 };
     append_url(instance, standby->worker, "standby", epoch, standby->epoch, &url);
-    return (struct run_standby){ .epoch = standby->epoch, .url = arena_text(arena, text_builder_view(&url)).data };
+    return (struct run_standby){ .epoch = standby->epoch, .url = arena_text(arena, text_builder_view(&url)).data,
+                                  .may_fence = control->format >= CONTROL_FORMAT_FENCE };
 }
 
 static const char *name_of(const struct spec_pipeline *pipeline, uint32_t replica, struct arena *arena)
@@ -148,7 +149,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .dead_letter = { program.dead_letter_connector, program.dead_letter_topic },
         .is_held = is_held(instance, epoch), .must_reach = is_held(instance, epoch) && instance_must_reach(instance),
         .is_draining = program.is_draining, .origin = origin_of(control, instance, epoch, arena),
-        .is_standby = is_standby(instance, epoch), .standby = standby_of(instance, epoch, arena),
+        .is_standby = is_standby(instance, epoch), .standby = standby_of(control, instance, epoch, arena),
     };
     former_of(control, instance, pipeline, arena, &assignment);
     return assignment;

@@ -1,6 +1,7 @@
 """Standbys (docs/adr/0013) from the workers' side: two real workers and a real broker, under coordinators that a test scripts."""
 import json
 import pathlib
+import threading
 import uuid
 
 import pytest
@@ -24,6 +25,8 @@ BATCH = 100                              # inputs
 class Managed:
     """A worker, and the coordinator that it alone listens to."""
     program = PROGRAM
+    params = {}                          # more of its connector
+    standby = {}                         # more that is said of its standby
 
     def __init__(self, folder, name, flags=(), prefix=()):
         self.boss = ScriptedCoordinator()
@@ -37,7 +40,7 @@ class Managed:
 
     def assign(self, pipeline, epoch, broker, **more):
         self.index += 1
-        connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(broker.port)}}
+        connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(broker.port), **self.params}}
         self.boss.send({"type": "Assign", "index": self.index, "assignment": assignment(pipeline, epoch, self.program, connectors=[connector], **more)})
 
     def run(self, pipeline, epoch, broker):
@@ -90,7 +93,7 @@ def name_standby(pipeline, broker, runs, follows, epoch, url=None):
     follows.assign(pipeline, epoch + 1, broker, hold=True, follow=True)
     follows.boss.wait("Report", pipeline_id=pipeline, epoch=epoch + 1, state="prepared")
     url = f"{url or follows.url}/api/v1/pipelines/{pipeline}/standby?epoch={epoch}&for={epoch + 1}"
-    runs.assign(pipeline, epoch, broker, standby={"epoch": epoch + 1, "url": url})
+    runs.assign(pipeline, epoch, broker, standby={"epoch": epoch + 1, "url": url, **runs.standby})
 
 
 def follow(pipeline, broker, runs, follows, epoch, url=None):
@@ -299,6 +302,90 @@ def test_a_large_state_is_on_the_disk_of_the_standby_before_that_answers(world, 
     three.assign(pipeline, 3, broker, origin={"epoch": 2, "has_state": True})
     line.publish(BATCH - 3)
     line.check()
+
+
+# ---- the fence ---------------------------------------------------------------------------------------------------------------
+def fenced_pair(broker, one, two, line, url=None):
+    """Results that went by both show that the standby knows of the fence."""
+    one.standby, pipeline = {"fence": True}, str(uuid.uuid4())
+    one.run(pipeline, 1, broker)
+    follow(pipeline, broker, one, two, 1, url)
+    for count in (BATCH, BATCH + 3):
+        line.publish(count)
+        line.check()
+    return pipeline
+
+
+def test_behind_its_fence_it_goes_on_without_the_word_of_a_coordinator(world):
+    broker, (one, two), line = world
+    pipeline = fenced_pair(broker, one, two, line)
+    two.process.kill()
+    line.publish(BATCH - 3)
+    line.check()
+    one.process.wait_line(" standby_fenced ")
+    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
+
+
+@pytest.mark.parametrize("is_restarted", [False, True], ids=["from its memory", "from its disk"])
+def test_a_standby_that_finds_a_fence_says_so_and_publishes_nothing(world, tmp_path, is_restarted):
+    broker, workers, line = world
+    workers.append(Managed(tmp_path, "w-3", ["--state-dir", tmp_path / "state"]))
+    one, two, link = workers[0], workers[2], Bridge(workers[2].port).open()
+    pipeline = fenced_pair(broker, one, two, line, f"http://127.0.0.1:{link.port}")
+    link.cut()
+    line.publish()
+    line.check()
+    one.process.freeze()
+    line.publish()
+    if is_restarted:
+        two.process.kill()
+        workers.append(two := Managed(tmp_path, "w-3", ["--state-dir", tmp_path / "state"]))
+    epoch, origin = (3, {"origin": {"epoch": 2, "has_state": True}}) if is_restarted else (2, {})
+    two.assign(pipeline, epoch, broker, **origin)
+    two.boss.wait("Report", pipeline_id=pipeline, epoch=epoch, state="stale")
+    assert "its fence is at the broker" in two.process.wait_line(" standby_stale ")
+    assert series(two, "events_out_total") == [0] and list((tmp_path / "state").glob("*.journal")) == []
+    one.process.thaw()
+    one.assign(pipeline, 4, broker, origin={"epoch": 1, "has_state": True})
+    line.publish(BATCH - 3)
+    line.check()
+
+
+def test_a_standby_that_takes_over_from_who_lives_gives_no_cause_for_a_fence(world):
+    """Its way to the broker is slow: the other one would be there first."""
+    broker, (one, two), line = world
+    slow, is_open = Bridge(broker.port).open(), threading.Event()
+    slow.forth = lambda data: is_open.wait() and data
+    two.params = {"port": str(slow.port)}
+    pipeline = fenced_pair(broker, one, two, line)
+    two.assign(pipeline, 2, broker)
+    wait_until(lambda: slow.pairs, 20, "the standby to dial")
+    line.publish(BATCH - 3)
+    is_open.set()
+    two.boss.wait("Report", pipeline_id=pipeline, epoch=2, state="running")
+    line.check()
+    assert [said for said in one.process.lines if " standby_fenced " in said] == []
+    slow.cut()
+
+
+@pytest.mark.parametrize("lack, remedy", [("version", "a broker and a connector of MQTT 5"), ("right", "let the pipeline subscribe to $perun/alone/+"),
+                                          ("session", "neither clean nor another client")])
+def test_without_a_fence_it_waits_for_a_coordinator_and_says_what_to_do(world, lack, remedy):
+    broker, (one, two), line = world
+    bridge = Bridge(broker.port).open()
+    one.params = two.params = {"version": {"version": "3.1.1"}, "session": {"clean": "true"}, "right": {}}[lack]
+    if lack == "right":
+        bridge.back = lambda data: data.replace(b"\x90\4\3\xeb\0\0", b"\x90\4\3\xeb\0\x87")          # SUBACK: not authorized
+    pipeline = fenced_pair(bridge, one, two, line)
+    assert remedy in one.process.wait_line(" fence_refused ")
+    two.process.kill()
+    line.publish(BATCH - 3)
+    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
+    assert max(line.seen("out")) == 2 * BATCH
+    one.assign(pipeline, 1, bridge)
+    line.check()
+    assert [said for said in one.process.lines if " standby_fenced " in said] == []
+    bridge.cut()
 
 
 # ---- bad input ---------------------------------------------------------------------------------------------------------------

@@ -20,14 +20,17 @@ MEMORY_MB, SECONDS_MAX, DEPTH_MAX = 1000, 900, 100000
 SHORT = {
     "standby": [("INPUTS=2 DEATHS=1", []), ("INPUTS=1 DOUBTS=1", []), ("INPUTS=1 DEATHS=1", [1, 2, 3, 4, 7]),
                 ("INPUTS=1 DOUBTS=1", [5, 6, 9, 10]), ("INPUTS=1 DEATHS=1 CUTS=1 OUTAGES=1", [11]),
-                ("INPUTS=1 DOUBTS=1 UPDATES=1", [12]), ("INPUTS=1 DOUBTS=1 CUTS=1", [13])],
+                ("INPUTS=1 DOUBTS=1 UPDATES=1", [12]), ("INPUTS=1 DOUBTS=1 CUTS=1", [13]),
+                ("INPUTS=1 DOUBTS=1 FENCES=2", [0, 14, 15, 17]), ("INPUTS=1 DEATHS=1 CUTS=1 FENCES=1", [19])],
     "journal": [("INPUTS=2 DEATHS=2", []), ("INPUTS=2 DEATHS=1", [1, 3]), ("INPUTS=2 DEATHS=2", [2, 4, 5]), ("INPUTS=2 DEATHS=2 IMPATIENCE=1", [6, 7, 21]),
                 ("INPUTS=2 DEATHS=2 CUTS=1 OUTAGES=1", [20])],
 }
 LONG = {
     "standby": [("INPUTS=1 DEATHS=1 CUTS=1 OUTAGES=1", [20]), ("INPUTS=1 DOUBTS=1 OUTAGES=1", [21]), ("INPUTS=1 DOUBTS=1 CUTS=1", [0]),
                 ("INPUTS=1 DEATHS=1 DOUBTS=1 CUTS=1 OUTAGES=1", []), ("INPUTS=2 DEATHS=1 CUTS=1", []), ("INPUTS=2 DOUBTS=1", []), ("INPUTS=1 DOUBTS=1 UPDATES=1", []),
-                ("INPUTS=2 DEATHS=1 DOUBTS=1", []), ("INPUTS=2 DOUBTS=1 OUTAGES=1", [])],
+                ("INPUTS=2 DEATHS=1 DOUBTS=1", []), ("INPUTS=2 DOUBTS=1 OUTAGES=1", []),
+                ("INPUTS=1 DOUBTS=1 CUTS=1 FENCES=1", [0, 16, 18]), ("INPUTS=1 DEATHS=1 CUTS=1 OUTAGES=1 FENCES=1", []), ("INPUTS=2 DOUBTS=1 FENCES=1", []),
+                ("INPUTS=1 DOUBTS=1 OUTAGES=1 FENCES=1", [])],
     "journal": [("INPUTS=2 DEATHS=3", []), ("INPUTS=2 DEATHS=3 CUTS=1 IMPATIENCE=1", []), ("INPUTS=2 DEATHS=2 CUTS=1 OUTAGES=1", [])],
 }
 

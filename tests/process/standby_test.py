@@ -142,6 +142,34 @@ def test_who_went_on_alone_goes_on_and_not_its_former_standby(tmp_path):
         assert once(results.results)["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(15)]
 
 
+def test_from_a_stale_standby_the_pipeline_returns_to_who_went_on_alone():
+    """The coordinator hears nothing of that, and gives the pipeline to the standby. No worker has a disk."""
+    with Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]) as cluster:
+        deploy(cluster, SUMS.replace('fives")', 'fives", qos: 2)'))
+        results, source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"])
+        heir, owner = cluster.worker(wait_in_sync(cluster)), cluster.worker(place(cluster)[0])
+        for count in (5, 10):
+            source.publish(5)
+            assert results.wait_distinct(count)
+        cluster.coordinators[0].kill()
+        heir.process.freeze()
+        source.publish(5)
+        owner.process.wait_line(" standby_fenced ", 30)
+        assert results.wait_distinct(15)
+        owner.process.freeze()
+        heir.process.thaw()
+        source.publish(5)
+        cluster.coordinators[0].start()
+        heir.process.wait_line(" standby_stale ", 60)
+        wait_until(lambda: any("stale" in e["why"] for e in cluster.events_of("standby_failed")), 30, "the coordinator to hear of that")
+        owner.process.thaw()
+        source.publish(5).close()
+        assert results.wait_distinct(25)
+        results.close()
+        assert results.results["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(25)]
+        assert cluster.events_of("state_lost") == []
+
+
 SUMS = 'stream Sums = SensorReading.from(mq, topic: "in/0").emit(seq, sum: (prev(sum) ?? 0) + seq).to(mq, topic: "out/fives")\n'
 LARGE, LARGE_BYTES = 700, 100000         # more than a journal takes before it begins anew
 

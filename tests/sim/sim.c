@@ -139,6 +139,11 @@ void sim_cut_one_way(struct sim *sim, const char *from, const char *to)
     find(sim, from)->is_cut[find(sim, to)->at] = true;
 }
 
+void sim_reset(struct sim *sim, const char *a, const char *b)
+{
+    wire_reset(find(sim, a), find(sim, b));
+}
+
 void sim_isolate(struct sim *sim, const char *name)
 {
     for (unsigned i = 0; i < sim->actors_count; i++) {

@@ -70,6 +70,7 @@ void sim_set_clock(struct sim *sim, const char *name, int64_t ms);    /* its wal
 void sim_resume(struct sim *sim, const char *name);
 void sim_cut(struct sim *sim, const char *a, const char *b);          /* nothing arrives, both ways */
 void sim_cut_one_way(struct sim *sim, const char *from, const char *to);
+void sim_reset(struct sim *sim, const char *a, const char *b);        /* their connections end, as by a firewall: both hear that */
 void sim_isolate(struct sim *sim, const char *name);                  /* cut from everybody */
 void sim_heal_all(struct sim *sim);
 static inline void sim_kill_worker(struct sim *sim, const char *name) { sim_kill(sim, name); }

@@ -205,6 +205,16 @@ void wire_close(struct wire_stream *s)
     s->is_over = true;
 }
 
+void wire_reset(const struct sim_actor *a, const struct sim_actor *b)
+{
+    for (uint32_t i = 0; i < wire.streams_count; i++) {
+        struct wire_stream *s = wire.streams[i];
+        if (s->actor != a || s->peer->actor != b) continue;
+        wire_send(s, NULL, 0, true);
+        wire_send(s->peer, NULL, 0, true);
+    }
+}
+
 static void piece_free(struct piece *piece)
 {
     list_remove(&piece->node);

@@ -70,6 +70,7 @@ void wire_attach(struct wire_stream *stream, const struct wire_events *events, v
 /* To the other end; what is written in the same millisecond travels together. */
 void wire_send(struct wire_stream *stream, const void *data, size_t length, bool is_end);
 void wire_close(struct wire_stream *stream);
+void wire_reset(const struct sim_actor *a, const struct sim_actor *b);           /* all streams between them */
 bool wire_is_stuck(const struct wire_stream *stream);                /* what it sent waits for a cut network */
 struct wire_stream *wire_stream_at(int at);
 #define WIRE_FIRST_FD (1 << 24)          /* for uv_tcp_open: this and `at` stand for a stream */

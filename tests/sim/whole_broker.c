@@ -16,6 +16,7 @@ struct client {
     struct whole_broker *broker;
     struct wire_stream *stream;
     struct bytes_buffer in;
+    bool is_cut;                         /* behind the packet at hand */
 };
 struct input {                           /* sent, and not acknowledged */
     uint64_t number;
@@ -33,6 +34,9 @@ struct whole_broker {
     struct list clients;
     struct client *holder;               /* of the session; NULL: nobody is connected */
     bool has_session, is_subscribed, reuses_ids, has_load;
+    enum whole_marks treatment;
+    bool has_mark[128];                  /* by the last letter of its topic */
+    uint32_t answers_to_lose;
     uint64_t sent;                       /* inputs, for the first time */
     uint16_t last_id;
     struct input inputs[WINDOW];
@@ -71,7 +75,7 @@ static void require_known(const struct whole_broker *b, uint64_t number)
 {
     const struct control *c = newest_state(b->cluster);
     const struct group *group = c == NULL ? NULL : control_group(c, "g");
-    if (group == NULL) return;
+    if (group == NULL || (b->has_mark['1'] && b->treatment == WHOLE_KEEPS_MARKS)) return;         /* the fence: the last mark that a standby takes */
     const struct instance *instance = group->instances.items[0];
     bool is_promoted = instance->target.worker != NULL && (instance->target_follows || instance->ran_epoch == instance->target.epoch);
     if (is_promoted) require_known_by(b, instance, instance->target.worker, instance->target.epoch, number);
@@ -207,6 +211,32 @@ static void on_pubrel(struct whole_broker *b, uint16_t id)
     result->id = 0;
     result->payload.length = 0;
 }
+/* SUBSCRIBE and UNSUBSCRIBE of the marks of a fence. */
+static uint8_t on_mark(struct whole_broker *b, bool is_added, uint8_t letter)
+{
+    bool was_there = b->has_mark[letter];
+    if (b->treatment == WHOLE_REFUSES_MARKS) return 0x87;
+    b->has_mark[letter] = is_added;
+    if (is_added || b->treatment == WHOLE_FINDS_ANY_MARK) return 0;
+    return was_there && b->treatment != WHOLE_FINDS_NO_MARK ? 0 : 0x11;
+}
+static void on_marks(struct client *client, bool is_added, struct bytes body)
+{
+    struct whole_broker *b = client->broker;
+    uint8_t answer[32] = { (is_added ? MQTT_SUBACK : MQTT_UNSUBACK) << 4, 3, body.data[0], body.data[1], 0 };
+    uint32_t count = 0;
+    for (size_t at = 3; at < body.length; at += 2u + body.data[at + 1] + is_added)
+        answer[5 + count++] = on_mark(b, is_added, body.data[at + 1 + body.data[at + 1]]);
+    bool is_look = !is_added && count == 1, is_fence = is_added && count > 1, is_lost = is_look && b->answers_to_lose > 0;
+    if (is_look || is_fence) sim_trace(wire_sim(), "broker", "%s %s", client->stream->peer->actor->name, is_look ? "looks for a fence" : "sets its fence");
+    require(b, !(is_look || is_fence) || b->treatment == WHOLE_KEEPS_MARKS, "a fence is relied on that the broker has not shown to keep", count);
+    b->counts.fences += is_fence;
+    b->counts.stale += is_look && !is_lost && answer[5] == 0;
+    b->answers_to_lose -= is_lost;
+    client->is_cut = is_lost || b->treatment == WHOLE_HANGS_UP_ON_MARKS;
+    answer[1] = (uint8_t)(3 + count);
+    if (!client->is_cut) send_bytes(client, answer, 5 + count);
+}
 static void on_packet(struct client *client, const struct mqtt_frame *frame, struct bytes body)
 {
     struct whole_broker *b = client->broker;
@@ -218,6 +248,7 @@ static void on_packet(struct client *client, const struct mqtt_frame *frame, str
     else if (type == MQTT_PUBACK) on_puback(b, id);
     else if (type == MQTT_PUBREL) on_pubrel(b, id);
     else if (type == MQTT_PUBLISH && mqtt_publish_read(frame->first, body, true, &publish) == 0) on_publish(b, &publish);
+    else if (type == MQTT_UNSUBSCRIBE || (type == MQTT_SUBSCRIBE && body.data[5] == '$')) on_marks(client, type == MQTT_SUBSCRIBE, body);
     else if (type == MQTT_SUBSCRIBE) send_bytes(client, (uint8_t[]){ MQTT_SUBACK << 4, 4, body.data[0], body.data[1], 0, 1 }, 6);
     else if (type == MQTT_PINGREQ) send_bytes(client, (uint8_t[]){ MQTT_PINGRESP << 4, 0 }, 2);
     else require(b, type == MQTT_DISCONNECT, "a packet comes that the broker does not expect", type);
@@ -230,7 +261,7 @@ static void on_data(void *self, struct bytes data)
     while (mqtt_frame_read(bytes_buffer_view(&client->in), &frame) == 0 && client->in.length >= frame.head_bytes + frame.body_bytes) {
         on_packet(client, &frame, bytes_of(client->in.data + frame.head_bytes, frame.body_bytes));
         bytes_buffer_consume(&client->in, frame.head_bytes + frame.body_bytes);
-        if (mqtt_frame_type(&frame) != MQTT_DISCONNECT) continue;
+        if (mqtt_frame_type(&frame) != MQTT_DISCONNECT && !client->is_cut) continue;
         client_end(client);
         return;
     }
@@ -272,6 +303,18 @@ void whole_broker_free(struct whole_broker *b)
 void whole_broker_reuse_ids(struct whole_broker *b)
 {
     b->reuses_ids = true;
+}
+void whole_broker_set_marks(struct whole_broker *b, enum whole_marks marks)
+{
+    b->treatment = marks;
+}
+bool whole_broker_keeps_marks(const struct whole_broker *b)
+{
+    return b->treatment == WHOLE_KEEPS_MARKS;
+}
+void whole_broker_lose_answers(struct whole_broker *b, uint32_t count)
+{
+    b->answers_to_lose = count;
 }
 void whole_broker_set_load(struct whole_broker *b, bool is_on)
 {

@@ -3,6 +3,7 @@
 #include <stdio.h>
 
 #include "tests/sim/cluster.h"
+#include "tests/sim/sim_wire.h"
 #include "tests/sim/whole.h"
 #include "tests/unit/test.h"
 
@@ -91,6 +92,28 @@ static void connect_too_late(struct cluster *cluster, const char *owner)
     sim_heal_all(sim);
     cut_from_coordinators(cluster, owner);
 }
+/* Behind a fence results go on, and else they wait. */
+static void lose_coordinators_and_standby(struct cluster *cluster, const char *heir)
+{
+    for (char name[] = "c1"; name[1] <= '3'; name[1]++) sim_kill(cluster->sim, name);
+    sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), 1500));
+    sim_kill(cluster->sim, heir);
+    sim_run_ms(cluster->sim, 100);
+    uint64_t before = whole_broker_counts(broker_of(cluster)).results;
+    sim_run_ms(cluster->sim, 200);
+    bool goes_on = whole_broker_counts(broker_of(cluster)).results > before;
+    if (goes_on != whole_broker_keeps_marks(broker_of(cluster)))
+        sim_violation(cluster->sim, goes_on ? "it goes on without a fence" : "it waits in spite of a fence");
+}
+/* The owner goes on alone, and the coordinators give the pipeline to its standby: about then, or long after. */
+static void fence_unheard(struct cluster *cluster, const char *owner, const char *heir)
+{
+    cut_from_coordinators(cluster, owner);
+    sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), 350));
+    sim_reset(cluster->sim, owner, heir);
+    sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), 2500));
+    sim_heal_all(cluster->sim);
+}
 static void fault(struct cluster *cluster)
 {
     struct sim *sim = cluster->sim;
@@ -100,7 +123,8 @@ static void fault(struct cluster *cluster)
     (void)snprintf(heir, sizeof heir, "%s", instance->standby.worker->id);
     while (strcmp(third, owner) == 0 || strcmp(third, heir) == 0) third[1]++;
     const char *victim = rng_below(sim_rng(sim), 3) == 0 ? heir : owner;
-    unsigned what = (unsigned)rng_below(sim_rng(sim), 16);
+    unsigned what = (unsigned)rng_below(sim_rng(sim), 20);
+    whole_broker_lose_answers(broker_of(cluster), rng_below(sim_rng(sim), 4) == 0 ? 2 : 0);
     sim_trace(sim, "test", "fault %u, victim %s; %s runs it, %s follows", what, victim, owner, heir);
     switch (what) {
     case 0: case 1: sim_kill(sim, victim); return;
@@ -117,6 +141,9 @@ static void fault(struct cluster *cluster)
     case 13: kill_while_an_update_waits(cluster, victim); return;
     case 14: lose_broker_and_stop(cluster, owner); return;
     case 15: connect_too_late(cluster, owner); return;
+    case 16: lose_coordinators_and_standby(cluster, heir); return;
+    case 17: sim_reset(sim, owner, heir); return;
+    case 18: case 19: fence_unheard(cluster, owner, heir); return;
     }
     UNREACHABLE();
 }
@@ -139,7 +166,8 @@ static bool campaign(struct cluster *cluster)
     return sim_run_until(cluster->sim, is_done, cluster, 90000) && pipeline_of(cluster)->states_lost == 0;
 }
 
-/* SIM_SEED=324 SIM_SEEDS=1 repeats one, SIM_SEEDS=10000 searches. With even seeds the broker uses a packet id again as soon as it may. */
+/* SIM_SEED=324 SIM_SEEDS=1 repeats one, SIM_SEEDS=10000 searches. With even seeds the broker uses a packet id again as soon as it may.
+ * With each fourth it keeps no fence, in one way after the other. */
 TEST(whatever_fails_each_result_comes_once_and_is_right)
 {
     uint64_t first = test_setting("SIM_SEED", 1), count = test_setting("SIM_SEEDS", TEST_MANY(30, 6));
@@ -148,6 +176,7 @@ TEST(whatever_fails_each_result_comes_once_and_is_right)
         struct cluster_options options = { .coordinators = 3, .workers = WHOLE_WORKERS + 1, .seed = seed, .model = &whole_model };
         struct cluster *cluster = cluster_new(&options);
         if (seed % 2 == 0) whole_broker_reuse_ids(broker_of(cluster));
+        if (seed % 4 == 3) whole_broker_set_marks(broker_of(cluster), (enum whole_marks)(1 + seed / 4 % (WHOLE_MARKS - 1)));
         INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
         sim_run_ms(cluster->sim, 2000);
         update(cluster, "");
@@ -156,9 +185,11 @@ TEST(whatever_fails_each_result_comes_once_and_is_right)
         sum.results += counts.results;
         sum.inputs_repeated += counts.inputs_repeated;
         sum.results_repeated += counts.results_repeated;
+        sum.fences += counts.fences;
+        sum.stale += counts.stale;
         cluster_free(cluster);
     }
-    printf("%" PRIu64 " faults, %" PRIu64 " results; %" PRIu64 " inputs and %" PRIu64 " results were sent again\n", count * FAULTS, sum.results,
-           sum.inputs_repeated, sum.results_repeated);
-    CHECK(count == 1 || (sum.inputs_repeated > 0 && sum.results_repeated > 0));
+    printf("%" PRIu64 " faults, %" PRIu64 " results; %" PRIu64 " inputs and %" PRIu64 " results were sent again; %" PRIu64 " fences, %" PRIu64 " stale standbys\n",
+           count * FAULTS, sum.results, sum.inputs_repeated, sum.results_repeated, sum.fences, sum.stale);
+    CHECK(count == 1 || (sum.inputs_repeated > 0 && sum.results_repeated > 0 && sum.stale > 0));
 }

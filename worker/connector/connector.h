@@ -90,6 +90,8 @@ struct connection_events {               /* borrowed until on_closed; never call
     void (*on_refused)(void *self, const struct connection_publication *publication, const char *reason);
     void (*on_reduced)(void *self, struct text topic, const char *lack);         /* a literal: the broker lacks that; it goes without, as others will */
     void (*on_room)(void *self);         /* is_full was true and no longer is */
+    /* See connection_class.mark. refusal: a literal, why not all was done; NULL: it was. Bit i of `found`: the session had removed[i]. */
+    void (*on_marked)(void *self, const char *refusal, uint32_t found);
     void (*on_drained)(void *self);      /* see connection_class.drain */
     /* Right before on_closed, of each publication that was not acknowledged, the oldest first. NULL: nobody wants them. */
     void (*on_left)(void *self, const struct connection_publication *publication);
@@ -127,6 +129,11 @@ struct connection_filters {
     char *const *former;
     size_t former_count;
 };
+struct connection_marks {                /* subscriptions to topics where nobody publishes: what a session keeps for whoever has it next */
+    const char *const *added;
+    const char *const *removed;          /* after that */
+    uint32_t added_count, removed_count; /* at most 32 each, not both 0 */
+};
 enum connection_close {
     CONNECTION_KEEP_SESSION,             /* what was taken in is finished and sent first, if the connection is up */
     CONNECTION_FORGET_SESSION,           /* the same, and the broker forgets this client */
@@ -149,6 +156,9 @@ struct connection_class {
     /* Only when connected and subscribed to nothing: on_drained follows once the broker's session holds nothing for us any more and
      * every input is acknowledged, unless the connection ends. NULL unless is_source. */
     void (*drain)(struct connection *connection);
+    /* Only when connected, one at a time: on_marked follows, unless the connection ends. False: this connection cannot tell what it finds, and
+     * nothing follows. NULL: none can. Who has this heeds connection.is_muted. */
+    bool (*mark)(struct connection *connection, const struct connection_marks *marks);
     /* Copies. Works also while disconnected: what is not acknowledged is sent (again) after the next connect, in order.
      * ERR_TOO_BIG, ERR_INVALID (topic): it can never be published. */
     int (*publish)(struct connection *connection, const struct connection_publication *publication);

@@ -114,6 +114,7 @@ static int take_record(struct instance *instance, const struct input_record *rec
     case INPUT_SETTLED: take_settled(instance, record->lane, record->number); return 0;
     case INPUT_KNOWN: recent_forget(&lane->recent, record->number); return 0;
     case INPUT_ASK: return 0;
+    case INPUT_FENCE: return fence_take_unread(&instance->fence, record->number) ? 0 : ERR_PROTOCOL;
     case INPUT_HASH: return take_hash(instance, record, why);
     case INPUT_STATE: return take_state(instance, record, why);
     case INPUT_PENDING:

@@ -15,6 +15,7 @@ struct follower_link {
     struct bytes_buffer first;           /* what has come, until the state is all there */
     uint64_t known;
     int rc;
+    bool is_deaf;                        /* instance.deaf_link */
     struct text_builder why;
     /* while another thread has the instance */
     bool is_reading;
@@ -60,11 +61,16 @@ static void on_read(uv_work_t *work)
     bytes_buffer_free(&link->first);
     if (link->rc == 0) link->journal = journal_file_write(link->instance);
 }
+static void link_free(struct follower_link *link)
+{
+    drop(link);
+    text_builder_free(&link->why);
+    free(link);
+}
 static void finish(struct follower_link *link)
 {
     link->on_closed(link->arg);
-    text_builder_free(&link->why);
-    free(link);
+    link_free(link);
 }
 static void on_read_done(uv_work_t *work, int status UNUSED)
 {
@@ -103,6 +109,7 @@ static void on_bytes(void *self, struct bytes bytes)
 {
     struct follower_link *link = self;
     uint64_t known = link->known;
+    if (link->is_deaf) return;
     if (known == 0) {
         take_first(link, bytes);
         return;
@@ -113,7 +120,7 @@ static void on_bytes(void *self, struct bytes bytes)
 static void on_end(void *self, const char *reason UNUSED)
 {
     struct follower_link *link = self;
-    bool is_in_record = !link->is_reading && (link->first.length > 0 || following_is_in_record(link->instance));
+    bool is_in_record = !link->is_reading && !link->is_deaf && (link->first.length > 0 || following_is_in_record(link->instance));
     if (is_in_record)
         log_event(EVENT_STANDBY_CUT, "pipeline=%s standby_epoch=%" PRIu64 " records=%" PRIu64, log_quote(link->instance->label), link->instance->epoch,
                   link->known);
@@ -143,8 +150,19 @@ void follower_link_accept(struct follower_link *link, struct http_tunnel tunnel)
     bytes_buffer_append(tcp_link_out(link->tcp), welcome, sizeof welcome - 1);
     tcp_link_flush(link->tcp);
 }
-void follower_link_close(struct follower_link *link, void (*done)(void *arg), void *arg)
+void follower_link_drop_deaf(struct instance *instance)
 {
+    if (instance->deaf_link != NULL) link_free(instance->deaf_link);
+    instance->deaf_link = NULL;
+}
+void follower_link_close(struct follower_link *link, bool takes_over, void (*done)(void *arg), void *arg)
+{
+    link->is_deaf = takes_over && !link->is_reading && fence_is_unread(&link->instance->fence);
+    if (link->is_deaf) {
+        link->instance->deaf_link = link;
+        done(arg);
+        return;
+    }
     drop(link);
     link->on_closed = done;
     link->arg = arg;

@@ -97,7 +97,7 @@ MUST_CHECK int host_give_state(struct host *host, const char *pipeline_id, const
 /* ---- standbys (docs/adr/0013) ---- */
 /* Which worker follows what runs here at this epoch, or none. */
 void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *standby);
-#define HOST_FOLLOW_PROTOCOL "perun-standby-2"           /* of the tunnel: another form of what is told gets another number */
+#define HOST_FOLLOW_PROTOCOL "perun-standby-3"           /* of the tunnel: another form of what is told gets another number */
 /* The worker that runs the pipeline wants `epoch`, a standby here, to follow. 0: the request is dead, and a tunnel now. ERR_NOT_FOUND; ERR_BUSY: it
  * is not ready yet. */
 MUST_CHECK int host_follow(struct host *host, const char *pipeline_id, uint64_t epoch, struct http_request *request);

@@ -100,6 +100,7 @@ struct entry {                           /* one pipeline_id; stays for a while a
     struct follower *follower;           /* host_standby.c: and does; NULL: it does not */
     uint64_t told_standby;               /* epoch of the one that follows this one, */
     char *told_standby_url;
+    bool may_fence;                      /* as in run_standby */
     uint64_t former_standby;             /* as the coordinators say, it follows what an update is to replace; 0: none does */
     uint64_t standby, standby_lost;      /* as in run_report */
     uint64_t started_wall_ms;

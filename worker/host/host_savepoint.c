@@ -16,6 +16,7 @@
 
 #define KEPT_MS 60000u                   /* the next owner asks at once */
 #define LOOK_MS 10000u
+#define FENCE_NAME "$fence"              /* in the place of a client id, so that a version that does not know it skips it */
 
 struct state_job {                       /* on the thread pool: a large state takes longer than a loop may stand still */
     uv_work_t work;
@@ -94,20 +95,22 @@ static void keep(struct entry *entry, uint64_t epoch, struct bytes_buffer *bytes
 
 /* ---- writing ------------------------------------------------------------------------------------------------------------- */
 /* By broker session: what has come by it lately, and would come again if its acknowledgement was lost; and how many outputs there were. */
+static void write_session(const char *name, uint64_t number, const struct recent *recent, struct bytes_buffer *out)
+{
+    uint32_t length = (uint32_t)strlen(name);
+    if (recent->inputs == NULL && number == 0) return;
+    bytes_buffer_append(out, &length, sizeof length);
+    bytes_buffer_append(out, name, length);
+    bytes_buffer_append(out, &number, sizeof number);
+    recent_write(recent, out);
+}
 static void write_recent(const struct instance *instance, struct bytes_buffer *out)
 {
-    for (uint32_t i = 0; i < instance->lanes_count; i++) {
-        const struct lane *lane = &instance->lanes[i];
-        uint32_t length = (uint32_t)strlen(lane->client_id);
-        if (lane->recent.inputs == NULL && lane->made == 0) continue;
-        bytes_buffer_append(out, &length, sizeof length);
-        bytes_buffer_append(out, lane->client_id, length);
-        bytes_buffer_append(out, &lane->made, sizeof lane->made);
-        recent_write(&lane->recent, out);
-    }
+    for (uint32_t i = 0; i < instance->lanes_count; i++) write_session(instance->lanes[i].client_id, instance->lanes[i].made, &instance->lanes[i].recent, out);
+    write_session(FENCE_NAME, instance->fence.unread, &(struct recent){ 0 }, out);
     bytes_buffer_append(out, &(uint32_t){ 0 }, sizeof(uint32_t));
 }
-static bool read_recent(const struct instance *instance, struct bytes *in)
+static bool read_recent(struct instance *instance, struct bytes *in)
 {
     uint32_t length;
     struct bytes id;
@@ -120,7 +123,7 @@ static bool read_recent(const struct instance *instance, struct bytes *in)
             if (text_is(client_id, instance->lanes[i].client_id)) lane = &instance->lanes[i];
         bool is_read = bytes_take(in, &lane->made, sizeof lane->made) && recent_read(&lane->recent, in);
         recent_free(&nobody.recent);
-        if (!is_read) return false;
+        if (!is_read || (text_is(client_id, FENCE_NAME) && !fence_take_unread(&instance->fence, nobody.made))) return false;
     }
     return false;
 }

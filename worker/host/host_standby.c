@@ -14,14 +14,13 @@
 struct standby_task {
     struct thread_task task;
     struct instance *instance;
-    uint64_t epoch;
-    char *url;
-    uint32_t silence_ms;
+    struct standby_order order;
+    char *url;                           /* of that */
 };
 static void on_standby_task(struct thread_task *task)
 {
     struct standby_task *told = container_of(task, struct standby_task, task);
-    instance_set_standby(told->instance, told->epoch, told->url, told->silence_ms);
+    instance_set_standby(told->instance, &told->order);
     free(told->url);
     free(told);
 }
@@ -37,15 +36,17 @@ void entry_tell_standby(struct entry *entry)
     bool is_alone = goes_on_alone(entry);
     if (!is_alone && entry->instance->epoch != entry->epoch) return;
     struct standby_task *task = mem_zalloc(sizeof *task);
-    *task = (struct standby_task){ .task.run = on_standby_task, .instance = entry->instance, .epoch = is_alone ? 0 : entry->told_standby,
-                                   .url = is_alone || entry->told_standby_url == NULL ? NULL : mem_strdup(entry->told_standby_url),
-                                   .silence_ms = entry->host->silence_ms };
+    *task = (struct standby_task){ .task.run = on_standby_task, .instance = entry->instance,
+                                   .url = is_alone || entry->told_standby_url == NULL ? NULL : mem_strdup(entry->told_standby_url) };
+    task->order = (struct standby_order){ .standby = { is_alone ? 0 : entry->told_standby, task->url, entry->may_fence },
+                                          .silence_ms = entry->host->silence_ms, .is_unasked = entry->told_standby == 0 && entry->standby_lost != 0 };
     data_thread_post(entry->instance->thread, &task->task);
 }
 static void note_standby(struct entry *entry, const struct run_standby *standby)
 {
     entry->told_standby = standby->epoch;
     mem_replace(&entry->told_standby_url, standby->url);
+    entry->may_fence = standby->may_fence;
     entry->standby = entry->standby_lost = entry->former_standby = 0;
 }
 /* One of an earlier epoch has stayed with what ran before this update: all that is known of it still holds. */
@@ -99,6 +100,7 @@ struct follower {
     struct follower_link *link;
     uint32_t openings;                   /* tunnels on their way out of the control loop */
     bool is_stopping, is_back;
+    bool was_released;                   /* when it was stopped: for the data thread */
     bool is_dropped;                     /* the instance is not wanted any more; else it takes over */
 };
 struct tunnel_task {
@@ -140,23 +142,24 @@ static void on_link_closed(void *arg)                    /* data thread */
 static void on_stop(struct thread_task *task)            /* data thread */
 {
     struct follower *f = container_of(task, struct follower, stop);
-    follower_link_close(f->link, on_link_closed, f);
+    follower_link_close(f->link, f->was_released, on_link_closed, f);
 }
 void entry_stop_following(struct entry *entry)
 {
     struct follower *f = entry->follower;
     if (f == NULL || f->is_stopping) return;
     f->is_stopping = true;
+    f->was_released = !f->is_dropped;
     f->stop.run = on_stop;
     data_thread_post(f->instance->thread, &f->stop);
 }
 void entry_drop_next(struct entry *entry)
 {
     struct instance *next = entry->next;
-    entry_stop_following(entry);
     if (entry->follower != NULL) entry->follower->is_dropped = true;
     else if (next != NULL && next->thread != NULL) instance_post(next, instance_free);
     else instance_free(next);
+    entry_stop_following(entry);
     entry->follower = NULL;
     entry->next = NULL;
 }

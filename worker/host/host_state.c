@@ -82,6 +82,10 @@ void entry_refresh_state(struct entry *entry)
         return;
     }
     if (instance == NULL || entry->is_instance_closing || entry->is_stopped || instance->epoch != entry->epoch) return;
+    if (instance->is_stale) {
+        entry_set_state(entry, RUN_STALE, NULL, NULL, false);
+        return;
+    }
     for (uint32_t i = 0; i < instance->lanes_count; i++) {
         const struct lane *lane = &instance->lanes[i];
         enum run_state of_lane = lane_state(lane);
@@ -215,6 +219,11 @@ static void on_remembers(struct entry *entry, const struct instance *instance)
     entry->has_state = entry->has_news = true;
     entry_refresh_state(entry);
 }
+static void on_stale(struct entry *entry, struct instance *instance)
+{
+    instance->is_stale = true;
+    entry_refresh_state(entry);
+}
 void host_on_report(struct thread_task *task)
 {
     struct instance_report *report = container_of(task, struct instance_report, task);
@@ -233,6 +242,7 @@ void host_on_report(struct thread_task *task)
     case REPORT_STANDBY:
     case REPORT_STANDBY_LOST:
     case REPORT_STANDBY_MISSED: entry_on_standby(entry, report); break;
+    case REPORT_STALE: on_stale(entry, report->instance); break;
     case REPORT_CLOSED: entry_keep_state(entry); break;
     }
     text_builder_free(&report->text);

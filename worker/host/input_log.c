@@ -22,7 +22,7 @@ enum input_found input_record_read(struct bytes *in, struct input_record *out)
     struct head head;
     if (!bytes_take(&rest, &head, sizeof head)) return INPUT_INCOMPLETE;
     uint32_t most = head.kind == INPUT_STATE ? LIMIT_STATE_WRITTEN_BYTES_MAX : LIMIT_BODY_BATCH_BYTES_MAX;
-    if (head.kind > INPUT_ASK || head.topic_bytes > UINT16_MAX || head.payload_bytes > most) return INPUT_BROKEN;
+    if (head.kind > INPUT_FENCE || head.topic_bytes > UINT16_MAX || head.payload_bytes > most) return INPUT_BROKEN;
     if (!bytes_cut(&rest, head.topic_bytes, &topic) || !bytes_cut(&rest, head.payload_bytes, &payload)) return INPUT_INCOMPLETE;
     *out = (struct input_record){ .kind = (enum input_kind)head.kind, .lane = head.lane, .packet_id = head.packet_id, .subscription = head.subscription,
                                   .number = head.number, .topic = text_slice((const char *)topic.data, topic.length), .payload = payload };

@@ -18,6 +18,7 @@ enum input_kind {
     INPUT_KNOWN,                         /* all but the newest `number` messages of this lane do not come again */
     INPUT_HASH,                          /* number: of all that the engine has published since the first state. Only to a standby */
     INPUT_ASK,                           /* nothing but that it is answered. The same */
+    INPUT_FENCE,                         /* number: fence.unread from now on */
 };
 #define INPUT_DIVERGED UINT64_MAX         /* the answer of a standby that has another hash */
 struct input_record {                    /* borrowed when read */

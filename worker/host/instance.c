@@ -8,6 +8,7 @@
 #include "common/base/mem.h"
 #include "worker/connector/outbox.h"
 #include "worker/host/follower.h"
+#include "worker/host/follower_link.h"
 #include "worker/host/journal.h"
 #include "worker/host/standby.h"
 #include "worker/mqtt/probe.h"
@@ -31,6 +32,12 @@ void instance_report(struct instance *instance, struct instance_report *report)
     report->instance = instance;
     report->task.run = instance->on_report;
     mailbox_post(instance->control, &report->task.item);
+}
+void instance_report_kind(struct instance *instance, enum report_kind kind)
+{
+    struct instance_report *report = mem_zalloc(sizeof *report);
+    report->kind = kind;
+    instance_report(instance, report);
 }
 static void lane_report(struct lane *lane, enum report_kind kind, enum connection_end end, const char *text)
 {
@@ -245,6 +252,14 @@ static void lane_check_qos(struct lane *lane)
     lane->has_told_qos = true;
     log_event(EVENT_INPUT_REDUCED, "pipeline=%s connector=%s asked=%u granted=%u", log_quote(lane->instance->label), lane->name, asked, granted);
 }
+void lane_unmute(const struct lane *lane)
+{
+    if (lane->connection == NULL || !lane->connection->is_muted) return;
+    lane->connection->is_muted = false;
+    lane->class->resume(lane->connection);
+}
+static void on_ended(void *self, enum connection_end end, const char *reason);
+
 static void on_connected(void *self, bool has_session)
 {
     struct lane *lane = self;
@@ -252,6 +267,11 @@ static void on_connected(void *self, bool has_session)
     lane_check_session(lane, has_session);
     recent_on_connected(&lane->recent);
     standby_ask_first(lane);
+    if (!fence_on_connected(lane)) {
+        lane->class->disconnect(lane->connection);
+        on_ended(self, CONNECTION_BUSY, "it needs MQTT 5 to find out whether its state is the newest");
+        return;
+    }
     struct takeover_others others = lane_others(lane);
     if (takeover_on_up(&lane->takeover, &others, uv_now(&lane->instance->thread->loop))) lane_say_stolen(lane);
     gate_answered(&lane->gate, true);
@@ -356,6 +376,7 @@ static void on_ended(void *self, enum connection_end end, const char *reason)
     lane->phase = LANE_DOWN;
     lane->slow_at_ms = 0;
     lane_forget_acks(lane);
+    fence_on_ended(lane);
     gate_lost(&lane->gate);
     if (connection_end_was_up(end)) lane_was_up(lane, end, reason);
     else lane_failed(lane, end, reason);
@@ -385,9 +406,7 @@ static void instance_check_drained(struct instance *instance)
         if (instance->lanes[i].former_filters_count > 0 && !instance->lanes[i].is_drained) return;
     pipeline_run_waiting(instance->pipeline);               /* they were acknowledged, and nobody else has them */
     instance_batch_end(instance);
-    struct instance_report *report = mem_zalloc(sizeof *report);
-    report->kind = REPORT_DRAINED;
-    instance_report(instance, report);
+    instance_report_kind(instance, REPORT_DRAINED);
 }
 static void on_drained(void *self)
 {
@@ -424,6 +443,7 @@ static const struct connection_events lane_events = {
     .on_reduced = lane_on_reduced,
     .on_room = lane_on_room,
     .on_left = lane_on_left,
+    .on_marked = fence_on_marked,
     .on_drained = on_drained,
     .on_closed = on_closed,
 };
@@ -471,14 +491,13 @@ void instance_open(struct instance *instance)
         lane_release(lane, first > 0 ? first - 1 : lane->made);
     }
     journal_open(instance);
+    fence_open(instance);
     instance_batch_end(instance);                           /* what it remembers already is to be seen */
 }
 static void on_timer_closed(uv_handle_t *handle)
 {
     struct instance *instance = container_of((uv_timer_t *)handle, struct instance, timer);
-    struct instance_report *report = mem_zalloc(sizeof *report);
-    report->kind = REPORT_CLOSED;
-    instance_report(instance, report);           /* nothing may touch the instance after this line */
+    instance_report_kind(instance, REPORT_CLOSED);       /* nothing may touch the instance after this line */
 }
 static void on_due_closed(uv_handle_t *handle)
 {
@@ -523,6 +542,7 @@ static bool settles(struct instance *instance)
 static void instance_end(struct instance *instance)
 {
     standby_close(instance);
+    follower_link_drop_deaf(instance);
     instance_say_left(instance);
     instance_batch_end(instance);
     journal_close(instance);
@@ -553,9 +573,10 @@ static void on_closed(void *self)
 void instance_close(struct instance *instance, enum connection_close how)
 {
     if (instance->is_closing) return;
-    if (!instance->is_handed_over) instance_set_standby(instance, 0, NULL, 0);   /* nobody goes on with what is held */
+    if (instance->fence.is_stale) instance->is_handed_over = false;
+    if (!instance->is_handed_over) instance_set_standby(instance, &(struct standby_order){ 0 });     /* nobody goes on with what is held */
     instance->is_closing = true;
-    instance->how = how;
+    instance->how = fence_is_unread(&instance->fence) && how == CONNECTION_KEEP_SESSION ? CONNECTION_ABANDON : how;
     if (instance->standby != NULL) standby_flush(instance);
     (void)uv_timer_stop(&instance->timer);
     if (!settles(instance)) instance_close_step(instance);

@@ -13,9 +13,11 @@
 #include "worker/engine/pipeline.h"
 #include "worker/engine/gap_watch.h"
 #include "worker/host/broker_gate.h"
+#include "worker/host/fence.h"
 #include "worker/host/host.h"
 #include "worker/host/recent.h"
 
+struct follower_link;
 struct following;
 struct input_record;
 struct instance;
@@ -41,6 +43,7 @@ enum report_kind {
     REPORT_STANDBY,                      /* number: epoch of the standby that has all of that */
     REPORT_STANDBY_LOST,                 /* number: of the one that had; nothing leaves until instance_set_standby */
     REPORT_STANDBY_MISSED,               /* again and again while that does not come */
+    REPORT_STALE,                        /* it has found a fence: it does nothing more, and hands nothing over */
     REPORT_CLOSED,                       /* the instance is the control loop's alone */
 };
 struct instance_report {
@@ -181,6 +184,7 @@ struct instance {
     void *owner;                         /* the control loop's, */
     bool has_no_journal;                 /* the control loop's, too: it has looked */
     bool is_state_settled;               /* and this too: it has read what was remembered before it, or cannot have it */
+    bool is_stale;                       /* and this: REPORT_STALE */
     struct metric *processing_seconds;   /* NULL: not measured */
     struct state_series series;
     /* any thread */
@@ -205,6 +209,8 @@ struct instance {
     bool has_told_state;                 /* REPORT_REMEMBERS */
     struct standby *standby;             /* standby.c; NULL: there never was one */
     struct following *following;         /* follower.c: it has no connections and is the standby of another one; NULL: it is not */
+    struct follower_link *deaf_link;     /* by which it followed, until it has looked for a fence; NULL: none */
+    struct fence fence;
     uint64_t outputs_hash;               /* of what its engine has published since the copy for a standby was made */
     struct journal *journal;             /* journal.c; NULL: what it remembers is not on disk */
     const char *state_dir;               /* for that; NULL: none */
@@ -259,6 +265,8 @@ void instance_close(struct instance *instance, enum connection_close how);   /* 
 void instance_look_settled(struct instance *instance);   /* is_settling ends if nothing waits any more */
 void instance_inject(struct instance *instance, struct injection *injection);
 void instance_report(struct instance *instance, struct instance_report *report);     /* takes report */
+void instance_report_kind(struct instance *instance, enum report_kind kind);         /* one that says nothing more */
+void lane_unmute(const struct lane *lane);
 
 /* ---- the data path (instance_data.c): data thread ---- */
 bool lane_can_take(void *self);

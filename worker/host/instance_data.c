@@ -230,7 +230,7 @@ static bool lane_has_room(const struct lane *lane)
 }
 static bool instance_has_room(const struct instance *instance)
 {
-    if (instance->is_settling || (instance->standby != NULL && !standby_has_room(instance))) return false;
+    if (instance->is_settling || fence_is_unread(&instance->fence) || (instance->standby != NULL && !standby_has_room(instance))) return false;
     for (uint32_t i = 0; i < instance->lanes_count; i++)
         if (!lane_has_room(&instance->lanes[i])) return false;
     return true;
@@ -378,10 +378,8 @@ void instance_on_due(uv_timer_t *timer)
 }
 static void tell_state(struct instance *instance)
 {
-    struct instance_report *report = mem_zalloc(sizeof *report);
-    report->kind = REPORT_REMEMBERS;
     instance->has_told_state = true;
-    instance_report(instance, report);
+    instance_report_kind(instance, REPORT_REMEMBERS);
 }
 void instance_flush(struct instance *instance)
 {

@@ -5,6 +5,7 @@
 #include "common/base/mem.h"
 #include "common/base/topic.h"
 #include "worker/host/follower.h"
+#include "worker/host/follower_link.h"
 #include "worker/host/journal.h"
 #include "worker/host/trace.h"
 #include "worker/mqtt/options.h"
@@ -483,6 +484,7 @@ int instance_create(struct instance **out, const struct instance_spec *spec, str
 void instance_free(struct instance *instance)
 {
     if (instance == NULL) return;
+    follower_link_drop_deaf(instance);
     journal_close(instance);                                /* of a standby that is none any more */
     if (instance->dead_letters != NULL)
         for (uint32_t i = 0; i < instance->program->connectors_count; i++) free(instance->dead_letters[i].topic);

@@ -33,7 +33,7 @@ enum standby_phase {
     STANDBY_COPYING,                     /* it reads the state, and what has come since */
     STANDBY_JOINING,                     /* what leaves is held from now on; nobody counts on the copy yet */
     STANDBY_IN_SYNC,                     /* told: it may be given the pipeline at any moment */
-    STANDBY_LOST,                        /* and perhaps has been: nothing leaves until the coordinators say that it is no standby */
+    STANDBY_LOST,                        /* and perhaps has been: nothing leaves until the coordinators say that it is no standby, or the fence stands */
 };
 struct standby {
     struct instance *instance;
@@ -53,6 +53,8 @@ struct standby {
     size_t scanned;
     uint64_t sent, known;                /* records, and those in its engine */
     uint64_t joined_at;                  /* sent, when the first output was held */
+    bool may_fence, is_fencing;
+    uint64_t warned_at;                  /* sent, when it was told to look for a fence before it takes over; 0: it was not */
     uint64_t looked_at;                  /* known, when the timer was set */
     uint64_t timed, timed_ns;            /* sent, and when; 0: no answer is being timed */
     uint64_t hash;                       /* told last */
@@ -138,9 +140,10 @@ void standby_hold_answer(struct instance *instance, struct thread_task *answer)
 }
 void standby_ask_first(struct lane *lane)
 {
-    lane->connection->is_muted = standby_is_holding(lane->instance) && lane->class->resume != NULL;
+    bool must_ask = standby_is_holding(lane->instance);
+    lane->connection->is_muted = (must_ask || fence_is_unread(&lane->instance->fence)) && lane->class->resume != NULL;
     lane->connections++;
-    if (!lane->connection->is_muted) return;
+    if (!lane->connection->is_muted || !must_ask) return;
     struct standby *s = lane->instance->standby;
     if (s->phase == STANDBY_LOST) (void)uv_timer_start(&s->timer, on_alone_timer, ALONE_MS, ALONE_MS);
     standby_tell(lane->instance, &(struct input_record){ .kind = INPUT_ASK });
@@ -149,9 +152,7 @@ void standby_ask_first(struct lane *lane)
 }
 static void unmute(const struct lane *lane, uint64_t connections)
 {
-    if (lane->connection == NULL || lane->connections != connections) return;
-    lane->connection->is_muted = false;
-    lane->class->resume(lane->connection);
+    if (lane->connections == connections && !fence_is_unread(&lane->instance->fence)) lane_unmute(lane);
 }
 static bool held_at(const struct standby *s, size_t at, struct held *held, struct connection_publication *out, size_t *bytes)
 {
@@ -269,13 +270,44 @@ static void tell_control(struct standby *s, enum report_kind kind)
     report->number = s->epoch;
     instance_report(s->instance, report);
 }
+/* ---- going on behind a fence ---- */
+void standby_on_fence_clear(struct instance *instance)
+{
+    struct standby *s = instance->standby;
+    if (s->phase != STANDBY_IN_SYNC || s->warned_at != 0) return;
+    standby_tell(instance, &(struct input_record){ .kind = INPUT_FENCE, .number = fence_unread_at_first() });
+    s->warned_at = s->sent;
+    s->is_urgent = true;
+    standby_flush(instance);
+}
+static void prepare_fence(struct standby *s)
+{
+    if (!s->may_fence || s->phase != STANDBY_IN_SYNC) return;
+    if (s->instance->fence.is_clear) standby_on_fence_clear(s->instance);
+    else fence_clear(s->instance);
+}
+static bool set_fence(struct standby *s)
+{
+    s->is_fencing = s->phase == STANDBY_LOST && s->warned_at != 0 && s->known >= s->warned_at && fence_set(s->instance);
+    return s->is_fencing;
+}
+void standby_on_fenced(struct instance *instance)
+{
+    struct standby *s = instance->standby;
+    if (!s->is_fencing || instance->is_closing) return;
+    log_event(EVENT_STANDBY_FENCED, "pipeline=%s standby_epoch=%" PRIu64, log_quote(instance->label), s->epoch);
+    (void)uv_timer_stop(&s->timer);
+    s->is_fencing = false;
+    s->phase = STANDBY_NONE;
+    release(s, UINT64_MAX);
+}
 /* Only who has kept its sessions all that time: a standby that had taken over would have taken them. */
 static void on_alone_timer(uv_timer_t *timer)
 {
     struct standby *s = container_of(timer, struct standby, timer);
     for (uint32_t i = 0; i < s->instance->lanes_count; i++)
         if (s->instance->lanes[i].filters_count > 0 && s->instance->lanes[i].phase != LANE_READY) return;
-    tell_control(s, REPORT_STANDBY_MISSED);
+    if (!set_fence(s)) tell_control(s, REPORT_STANDBY_MISSED);
 }
 static void on_again_timer(uv_timer_t *timer)
 {
@@ -366,6 +398,7 @@ static void take_numbers(struct standby *s, struct bytes bytes)
     }
     release(s, s->known);
     join(s);
+    prepare_fence(s);
     instance_look_settled(s->instance);
 }
 
@@ -469,9 +502,13 @@ static void on_bytes(void *self, struct bytes bytes)
     if (s->phase == STANDBY_DIALLING) take_answer(s, bytes);
     else take_numbers(s, bytes);
 }
+/* One that has hung up is dead, as a rule. One that is silent may be where the coordinators are, and about to take over: it gets time for that. */
 static void on_end(void *self, const char *reason)
 {
-    end(self, reason);
+    struct standby *s = self;
+    bool has_hung_up = tcp_link_was_closed(s->link);
+    end(s, reason);
+    if (has_hung_up) (void)set_fence(s);
 }
 static const struct tcp_link_events link_events = { .on_open = on_open, .on_bytes = on_bytes, .on_end = on_end, .on_drained = on_drained };
 
@@ -547,9 +584,10 @@ void standby_flush(struct instance *instance)
 }
 
 /* ---- life ------------------------------------------------------------------------------------------------------------------- */
-void instance_set_standby(struct instance *instance, uint64_t epoch, const char *url, uint32_t silence_ms)
+void instance_set_standby(struct instance *instance, const struct standby_order *order)
 {
     struct standby *s = instance->standby;
+    uint64_t epoch = order->standby.epoch;
     if (instance->is_closing || (s == NULL ? 0 : s->epoch) == epoch) return;
     if (s == NULL) {
         s = instance->standby = mem_zalloc(sizeof *s);
@@ -557,13 +595,17 @@ void instance_set_standby(struct instance *instance, uint64_t epoch, const char 
         (void)uv_timer_init(&instance->thread->loop, &s->timer);
         (void)uv_timer_init(&instance->thread->loop, &s->soon);
     }
+    if (order->is_unasked && s->phase == STANDBY_LOST && s->warned_at != 0) fence_set_unasked(instance);
     drop_link(s);
     s->phase = STANDBY_NONE;
     s->epoch = epoch;
-    s->silence_ms = silence_ms;
+    s->silence_ms = order->silence_ms;
+    s->may_fence = order->standby.may_fence;
+    s->is_fencing = false;
+    s->warned_at = 0;
     s->failures = 0;
     s->is_refusal_told = false;
-    mem_replace(&s->url, url);
+    mem_replace(&s->url, order->standby.url);
     release(s, UINT64_MAX);
     if (epoch != 0) dial(s);
 }

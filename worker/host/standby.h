@@ -6,8 +6,15 @@
 #include "worker/host/input_log.h"
 #include "worker/host/instance.h"
 
-/* The coordinators' word, which may be repeated. Epoch 0: there is none, and the instance is alone. */
-void instance_set_standby(struct instance *instance, uint64_t epoch, const char *url, uint32_t silence_ms);
+struct standby_order {
+    struct run_standby standby;          /* copied. Epoch 0: there is none, and the instance is alone */
+    uint32_t silence_ms;
+    bool is_unasked;                     /* alone, though no coordinator has said so */
+};
+/* The coordinators' word, which may be repeated. */
+void instance_set_standby(struct instance *instance, const struct standby_order *order);
+void standby_on_fence_clear(struct instance *instance);  /* fence.h */
+void standby_on_fenced(struct instance *instance);
 void standby_close(struct instance *instance);           /* what is held becomes `owed`, or leaves if nobody will take over */
 
 /* ---- for the data path; all but standby_is_holding only if instance->standby is there ---- */

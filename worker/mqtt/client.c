@@ -218,7 +218,7 @@ static void client_release_numbers(struct connection *connection, uint64_t numbe
 /* What the broker has to answer: publications, a SUBSCRIBE, a PINGREQ. */
 static void client_note_owed(struct mqtt_client *c)
 {
-    if (c->outbox.sent == 0 && c->once.leftovers == 0 && !client_is_asking(c) && c->pings == 0) {
+    if (c->outbox.sent == 0 && c->once.leftovers == 0 && !client_is_asking(c) && c->pings == 0 && c->marking.added + c->marking.removed == 0) {
         c->owed_ms = 0;
         return;
     }
@@ -269,6 +269,7 @@ static void client_drop_link(struct mqtt_client *c)
     c->doubtful = (struct client_answer){ 0 };
     c->drain = (struct client_drain){ 0 };
     c->known = (struct client_known){ 0 };
+    c->marking = (struct client_marking){ 0 };
     c->unacked = c->acks_unsent = 0;
     c->owed_ms = c->doubt_ms = 0;
     c->used_bytes = c->waiting_bytes = 0;
@@ -535,6 +536,21 @@ static void client_subscribe(struct connection *connection, const struct connect
     c->owed_ms = 0;                      /* it has its own time */
     client_flush(connection);
 }
+/* Only the UNSUBACK of MQTT 5 says whether there was such a subscription (section 3.11.3). */
+static bool client_mark(struct connection *connection, const struct connection_marks *marks)
+{
+    struct mqtt_client *c = client_of(connection);
+    struct mqtt_filter added[32];
+    if (!c->is_v5) return false;
+    if (c->phase != CLIENT_UP) return true;
+    for (uint32_t i = 0; i < marks->added_count; i++) added[i] = (struct mqtt_filter){ .filter = marks->added[i] };
+    if (marks->added_count > 0)
+        mqtt_subscribe_write(tcp_link_out(c->link), &(struct mqtt_subscribe){ .id = CLIENT_MARK_ID, .filters = added, .count = marks->added_count }, true);
+    if (marks->removed_count > 0) mqtt_unsubscribe_write(tcp_link_out(c->link), CLIENT_UNMARK_ID, marks->removed, marks->removed_count, true);
+    c->marking = (struct client_marking){ .added = marks->added_count, .removed = marks->removed_count };
+    client_flush(connection);
+    return true;
+}
 static void client_drain(struct connection *connection)
 {
     struct mqtt_client *c = client_of(connection);
@@ -551,6 +567,7 @@ static void client_disconnect(struct connection *connection)
     struct mqtt_client *c = client_of(connection);
     client_drop_link(c);
     c->phase = CLIENT_IDLE;
+    c->is_v5 = c->mqtt.is_v5;            /* a broker that hung up only once may have been taken for an old one */
 }
 
 /* ---- closing ------------------------------------------------------------------------------------------------------------- */
@@ -669,6 +686,7 @@ const struct connection_class mqtt_native_class = {
     .connect = client_connect,
     .subscribe = client_subscribe,
     .drain = client_drain,
+    .mark = client_mark,
     .publish = client_publish,
     .is_full = client_is_full,
     .flush = client_flush,

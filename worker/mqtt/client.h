@@ -17,6 +17,8 @@
 /* Publications use others: up to 1000, and from ONCE_FIRST_ID. RabbitMQ counts on from here, or from 1 behind the highest id, though that is under way. */
 #define CLIENT_SUBSCRIBE_ID 1001u
 #define CLIENT_UNSUBSCRIBE_ID 1002u
+#define CLIENT_MARK_ID 1003u
+#define CLIENT_UNMARK_ID 1004u
 
 enum client_phase {
     CLIENT_IDLE,
@@ -54,6 +56,11 @@ struct client_known {
     uint64_t inputs;                     /* of the connection, so many do not come again */
     uint64_t asked_ms;
 };
+struct client_marking {                  /* connection_class.mark */
+    uint32_t added, removed;             /* so many answers are due */
+    uint32_t found;
+    uint8_t refused;                     /* the first reason; 0: none */
+};
 struct mqtt_client {
     struct connection base;
     struct mqtt_options mqtt;
@@ -79,6 +86,7 @@ struct mqtt_client {
     uint32_t subscription;               /* what the filters of now are known by */
     bool has_subscription_ids;           /* the broker tells by which one a message came */
     struct client_drain drain;
+    struct client_marking marking;
     uint64_t inputs;                     /* PUBLISH packets taken on this connection */
     struct client_known known;
     uint32_t unacked;                    /* of these, not acknowledged by us; QoS 1 and 2 */

@@ -84,6 +84,38 @@ static void client_on_unsuback(struct mqtt_client *c)
     c->is_unsubscribing = false;
     client_tell_subscribed(c);
 }
+/* The answer to what was added, or removed: `due` is of that. */
+static int client_on_marks(struct mqtt_client *c, struct bytes codes, uint32_t *due)
+{
+    struct client_marking *marking = &c->marking;
+    if (*due == 0 || codes.length != *due) return ERR_PROTOCOL;
+    for (uint32_t i = 0; i < *due; i++) {
+        if (codes.data[i] >= 0x80 && marking->refused == 0) marking->refused = codes.data[i];
+        if (codes.data[i] == 0 && due == &marking->removed) marking->found |= 1u << i;
+    }
+    *due = 0;
+    if (marking->added + marking->removed == 0)
+        c->base.options.events->on_marked(c->base.options.self, marking->refused == 0 ? NULL : mqtt_reason_text(marking->refused), marking->found);
+    return 0;
+}
+static int client_take_suback(struct mqtt_client *c, struct bytes body)
+{
+    struct mqtt_suback suback;
+    if (mqtt_suback_read(body, c->is_v5, &suback) != 0) return ERR_PROTOCOL;
+    if (suback.id == CLIENT_MARK_ID) return client_on_marks(c, suback.codes, &c->marking.added);
+    if (suback.id != CLIENT_SUBSCRIBE_ID || !c->is_subscribing || suback.codes.length != c->filters_count) return ERR_PROTOCOL;
+    client_on_suback(c, &suback);
+    return 0;
+}
+/* That of MQTT 5 has the form of a SUBACK. */
+static int client_take_unsuback(struct mqtt_client *c, struct bytes body)
+{
+    struct mqtt_suback unsuback;
+    if (c->is_v5 && mqtt_suback_read(body, true, &unsuback) == 0 && unsuback.id == CLIENT_UNMARK_ID)
+        return client_on_marks(c, unsuback.codes, &c->marking.removed);
+    client_on_unsuback(c);
+    return 0;
+}
 /* Of the publication that waits for the answer with this id; UINT64_MAX: there is none. */
 static inline uint64_t client_position(const struct mqtt_client *c, uint16_t id)
 {
@@ -210,7 +242,6 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
 {
     struct mqtt_connack connack;
     struct mqtt_publish publish;
-    struct mqtt_suback suback;
     uint16_t id;
     uint8_t code;
     bool is_up = client_is_up(c);
@@ -233,14 +264,8 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
         if (mqtt_frame_type(frame) == MQTT_PUBREL) client_on_released(c, id);
         else client_on_complete(c, id);
         return 0;
-    case MQTT_SUBACK:
-        if (!is_up || mqtt_suback_read(body, c->is_v5, &suback) != 0 || suback.id != CLIENT_SUBSCRIBE_ID) return ERR_PROTOCOL;
-        if (!c->is_subscribing || suback.codes.length != c->filters_count) return ERR_PROTOCOL;
-        client_on_suback(c, &suback);
-        return 0;
-    case MQTT_UNSUBACK:
-        if (is_up) client_on_unsuback(c);
-        return is_up ? 0 : ERR_PROTOCOL;
+    case MQTT_SUBACK: return is_up ? client_take_suback(c, body) : ERR_PROTOCOL;
+    case MQTT_UNSUBACK: return is_up ? client_take_unsuback(c, body) : ERR_PROTOCOL;
     case MQTT_PINGRESP:
         if (c->pings > 0 && --c->pings == 0) acceptance_on_answer(&c->acceptance);
         client_settle_doubtful(c);

@@ -1,11 +1,13 @@
 """D-M01: whatever one worker does that runs or follows a pipeline with a memory, every result is that of one worker that never stopped.
 
 `--only FAULT --n 300` repeats one of the faults below."""
+import re
 import threading
 import time
 
 from tests.drills.remembering import PATTERN_TOPICS, PATTERNS, TOTALS, Remembering, totals_of
 from tests.drills.rig import HANG_S
+from tests.harness import broker
 from tests.harness.process import wait_until
 
 ABOUT = {"id": "D-M01", "title": "Nothing remembered is forgotten", "n": 20, "quick": 1, "local_only": "it finds who follows whom by their processes"}
@@ -90,11 +92,17 @@ def cut_from_coordinators(load):
 
 
 def lose_coordinators(load):
-    """Then the standby dies, and nobody can say that it is none any more."""
-    _, standby = load.pair()
+    """Then the standby dies, and nobody can say that it is none any more: the owner goes on behind its fence, where the broker keeps one."""
+    owner, standby = load.pair()
+    load.pause()
+    since = len(owner.process.lines)
     for coordinator in load.cluster.coordinators:
         coordinator.kill()
     load.drill.sample("results go on without coordinators and standby", load.wait_results(kill(load, standby)))
+    said = wait_until(lambda: [line for line in owner.process.lines[since:] if re.search(" standby_(fenced|missed) .*state/totals", line)], HANG_S,
+                      "the owner to say how it went on")
+    if broker.kind() == "mosquitto":
+        load.drill.gates_of("went on without a fence", " standby_missed " in said[-1])
     for coordinator in load.cluster.coordinators:
         coordinator.start(wait=False)
     load.cluster.wait_leader(HANG_S)

@@ -388,6 +388,45 @@ TEST(a_planned_move_to_it_is_a_switch)
     end(&w);
 }
 
+/* w1 is given up, but had gone on behind its fence. */
+static void begin_stale(struct world *w)
+{
+    begin_in_sync(w);
+    CHECK_INT(world_lose(w, "w1"), 0);
+    CHECK_INT(world_report(w, "w2", "g", "p0", 2, RUN_STALE), 0);
+    CHECK(strstr(world_events(w), "standby_failed") != NULL);
+    CHECK_STR(world_instance(w, "p0")->ran_on, "w1");
+    CHECK_INT(world_instance(w, "p0")->ran_epoch, 1);
+    CHECK(world_survives_snapshot(w));
+    (void)world_run(w);
+    CHECK_STR(world_show(w, "p0"), "p0 Failed -@1");
+}
+
+TEST(from_a_stale_standby_it_returns_to_who_ran_it)
+{
+    struct world w;
+    begin_stale(&w);
+    CHECK_INT(world_join(&w, "w1", 1), 0);
+    (void)world_run(&w);
+    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3");
+    end(&w);
+}
+
+TEST(who_ran_it_before_a_stale_standby_is_waited_for_so_long_and_no_longer)
+{
+    struct world w;
+    begin_stale(&w);
+    world_pass(&w, 4999);
+    (void)world_run(&w);
+    CHECK_STR(world_show(&w, "p0"), "p0 Failed -@1");
+    world_pass(&w, 1);
+    (void)world_run(&w);
+    const struct instance *instance = world_instance(&w, "p0");
+    CHECK_INT(instance->status, INSTANCE_DEPLOYING);
+    CHECK(instance->has_state && instance->ran_epoch == 1);         /* so whoever runs it says that this is lost */
+    end(&w);
+}
+
 /* It was asked for while the worker still lived, and comes into the log behind its death. */
 TEST(a_planned_move_does_not_disturb_a_standby_that_takes_over)
 {

@@ -1,0 +1,177 @@
+#include "worker/host/fence.h"
+
+#include <inttypes.h>
+
+#include "common/base/log.h"
+#include "worker/host/follower_link.h"
+#include "worker/host/journal.h"
+#include "worker/host/standby.h"
+
+#define MARKS 8u
+#define HANG_UPS_MAX 2u                  /* one may be chance */
+#define TOPIC "$perun/alone/"
+/* Behind the marks: one that is set and found, and one that is not set and not found. Some brokers find whatever is asked for. */
+static const char *const topics[] = { TOPIC "1", TOPIC "2", TOPIC "3", TOPIC "4", TOPIC "5", TOPIC "6", TOPIC "7", TOPIC "8", TOPIC "yes", TOPIC "no" };
+_Static_assert(ARRAY_COUNT(topics) == MARKS + 2, "the marks and the two for the proof");
+
+/* The first one with a kept session: the same for each instance of a program. NULL: there is none, or a connection could not be kept quiet. */
+static struct lane *lane_of(const struct instance *instance)
+{
+    struct lane *first = NULL;
+    for (uint32_t i = 0; i < instance->lanes_count; i++) {
+        struct lane *lane = &instance->lanes[i];
+        if (lane->is_former || !lane->class->is_source) continue;
+        if (lane->class->mark == NULL) return NULL;
+        if (first == NULL && lane->is_kept) first = lane;
+    }
+    return first;
+}
+static bool can_ask(const struct instance *instance, const struct lane *lane)
+{
+    bool is_up = lane != NULL && (lane->phase == LANE_SUBSCRIBING || lane->phase == LANE_READY);
+    return is_up && !instance->is_closing && !instance->fence.is_refused && instance->fence.asked == FENCE_NONE;
+}
+static bool ask(struct lane *lane, enum fence_question question, const struct connection_marks *marks)
+{
+    bool is_asked = lane->class->mark(lane->connection, marks);
+    lane->instance->fence.asked = is_asked ? question : FENCE_NONE;
+    return is_asked;
+}
+
+/* ---- who runs it ------------------------------------------------------------------------------------------------------------ */
+static void refuse(struct instance *instance, const char *cause, const char *remedy)
+{
+    instance->fence.is_refused = true;
+    instance->fence.is_clear = false;
+    log_event(EVENT_FENCE_REFUSED, "pipeline=%s cause=%s remedy=%s", log_quote(instance->label), log_quote(cause), log_quote(remedy));
+}
+static void refuse_topics(struct instance *instance, const char *cause)
+{
+    refuse(instance, cause, "let the pipeline subscribe to " TOPIC "+ at the broker");
+}
+void fence_clear(struct instance *instance)
+{
+    struct lane *lane = lane_of(instance);
+    if (lane == NULL && !instance->fence.is_refused)
+        refuse(instance, "it has no broker session that could keep one", "qos 1 on .from, and on connectors neither clean nor another client");
+    if (!can_ask(instance, lane) || lane->connection->is_muted || instance->fence.is_clear) return;
+    struct connection_marks marks = { .added = &topics[MARKS], .added_count = 1, .removed = topics, .removed_count = MARKS + 2 };
+    if (ask(lane, FENCE_CLEARING, &marks)) return;
+    refuse(instance, "MQTT 3.1.1 cannot tell what a session holds", "a broker and a connector of MQTT 5");
+}
+static void on_cleared(struct instance *instance, const char *refusal, uint32_t found)
+{
+    instance->fence.hang_ups = 0;
+    if (refusal != NULL) {
+        refuse_topics(instance, refusal);
+    } else if (found >> MARKS != 1) {
+        refuse(instance, "the broker does not tell what a session holds", "three coordinators or more, so that one is there");
+    } else {
+        instance->fence.is_clear = true;
+        standby_on_fence_clear(instance);
+    }
+}
+uint64_t fence_unread_at_first(void)
+{
+    return MARKS + 1;
+}
+static bool set(struct instance *instance)
+{
+    struct lane *lane = lane_of(instance);
+    instance->fence.is_clear = false;
+    return can_ask(instance, lane) && ask(lane, FENCE_SETTING, &(struct connection_marks){ .added = topics, .added_count = MARKS });
+}
+/* Not on a connection that came about since the standby last answered: that one may have had the session meanwhile, and has looked. */
+bool fence_set(struct instance *instance)
+{
+    return instance->fence.is_clear && set(instance);
+}
+void fence_set_unasked(struct instance *instance)
+{
+    (void)set(instance);
+}
+static void on_set(struct instance *instance, const char *refusal)
+{
+    if (refusal != NULL) refuse_topics(instance, refusal);
+    else standby_on_fenced(instance);
+}
+
+/* ---- who goes on from a standby's state -------------------------------------------------------------------------------------- */
+bool fence_take_unread(struct fence *fence, uint64_t number)
+{
+    if (number > MARKS + 1) return false;
+    fence->unread = (uint32_t)number;
+    return true;
+}
+static void note_unread(struct instance *instance, uint32_t unread)
+{
+    instance->fence.unread = unread;
+    if (instance->journal == NULL) return;
+    journal_tell(instance, &(struct input_record){ .kind = INPUT_FENCE, .number = unread });
+    journal_flush(instance);
+}
+static void go_on(struct instance *instance)
+{
+    note_unread(instance, 0);
+    follower_link_drop_deaf(instance);
+    for (uint32_t i = 0; i < instance->lanes_count; i++) lane_unmute(&instance->lanes[i]);
+    lane_on_room(&instance->lanes[0]);
+}
+static void give_up(struct instance *instance, const char *cause)
+{
+    instance->fence.is_stale = true;
+    log_event(EVENT_STANDBY_STALE, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label), instance->epoch, log_quote(cause));
+    journal_close(instance);
+    if (instance->state_dir != NULL) journal_remove(instance->state_dir, instance->pipeline_id);
+    instance_report_kind(instance, REPORT_STALE);
+}
+/* An update may have left it without the session in which it could look. */
+void fence_open(struct instance *instance)
+{
+    if (fence_is_unread(&instance->fence) && lane_of(instance) == NULL) go_on(instance);
+}
+static bool look(struct lane *lane)
+{
+    struct instance *instance = lane->instance;
+    if (instance->fence.unread == 1) {
+        give_up(instance, "the broker never answered whether it has");
+        return true;
+    }
+    note_unread(instance, instance->fence.unread - 1);   /* first: this process may die with the answer */
+    return ask(lane, FENCE_LOOKING, &(struct connection_marks){ .removed = &topics[instance->fence.unread - 1], .removed_count = 1 });
+}
+/* While it closes the next instance looks again. */
+static void on_looked(struct instance *instance, const char *refusal, uint32_t found)
+{
+    if (instance->is_closing) return;
+    if (refusal != NULL) give_up(instance, refusal);
+    else if (found != 0) give_up(instance, "its fence is at the broker");
+    else go_on(instance);
+}
+
+/* ---- what connections say ---------------------------------------------------------------------------------------------------- */
+bool fence_on_connected(struct lane *lane)
+{
+    const struct fence *fence = &lane->instance->fence;
+    return !fence_is_unread(fence) || fence->is_stale || lane != lane_of(lane->instance) || look(lane);
+}
+void fence_on_marked(void *self, const char *refusal, uint32_t found)
+{
+    struct instance *instance = ((struct lane *)self)->instance;
+    enum fence_question asked = instance->fence.asked;
+    instance->fence.asked = FENCE_NONE;
+    switch (asked) {
+    case FENCE_NONE: return;
+    case FENCE_CLEARING: on_cleared(instance, refusal, found); return;
+    case FENCE_SETTING: on_set(instance, refusal); return;
+    case FENCE_LOOKING: on_looked(instance, refusal, found); return;
+    }
+}
+void fence_on_ended(struct lane *lane)
+{
+    struct fence *fence = &lane->instance->fence;
+    if (lane != lane_of(lane->instance)) return;
+    if (fence->asked == FENCE_CLEARING && ++fence->hang_ups == HANG_UPS_MAX) refuse_topics(lane->instance, "the broker hangs up on its topics");
+    fence->asked = FENCE_NONE;
+    fence->is_clear = false;
+}
