@@ -98,7 +98,7 @@ static int diff_connector(struct client *client, const struct spec_item *item, c
 }
 
 /* ---- groups ---- */
-static const char *const settings[] = { "worker_affinity", "worker_selector", "replicas", "partition_key" };       /* of a pipeline */
+static const char *const settings[] = { "worker_affinity", "worker_selector", "replicas", "partition_key", "state" };       /* of a pipeline */
 
 #define NO_WORKER "no worker"
 

@@ -106,7 +106,7 @@ coordinator:
     summary: Deploys a pipeline group
     request: Spec
     answers: {200: Group, 201: Group}
-    errors: [group_exists, superseded, invalid_spec, invalid_vpl, no_workers_available]
+    errors: [group_exists, older_members, superseded, invalid_spec, invalid_vpl, no_workers_available]
   groups_list: {summary: Pipeline groups, answers: {200: {page: pipeline_groups, of: Group}}}
   group_get: {summary: A pipeline group, answers: {200: Group}, errors: [group_not_found]}
   group_put:
@@ -114,7 +114,7 @@ coordinator:
     headers: [if-match]
     request: SpecOfPath
     answers: {200: Group, 201: Group}
-    errors: [superseded, version_mismatch, invalid_spec, invalid_vpl]
+    errors: [older_members, superseded, version_mismatch, invalid_spec, invalid_vpl]
   group_delete:
     summary: Removes a pipeline group
     headers: [if-match]
@@ -143,7 +143,7 @@ coordinator:
     summary: Compiles a program and stores nothing
     request: {properties: {source: string}, additionalProperties: true}
     answers: {200: {properties: {valid: boolean, diagnostics: {items: Diagnostic}}}}
-  explain: {summary: Says where the pipelines of a group would go, request: Spec, answers: {200: Plan}, errors: [invalid_spec, invalid_vpl]}
+  explain: {summary: Says where the pipelines of a group would go, request: Spec, answers: {200: Plan}, errors: [older_members, invalid_spec, invalid_vpl]}
   trial:
     summary: "What a program would do with some events; nothing is published"
     request:
@@ -379,7 +379,8 @@ schemas:
       worker_selector: [{additionalProperties: string}, "null"]
       replicas: [{type: integer, minimum: 0, maximum: LIMIT_REPLICAS_MAX}, "null"]
       partition_key: [string, "null"]
-    optional: [worker_affinity, worker_selector, replicas, partition_key]
+      state: [{properties: {disk: [{enum: [lazy, sync, "off"]}, "null"]}, optional: [disk]}, "null"]
+    optional: [worker_affinity, worker_selector, replicas, partition_key, state]
   Route: {properties: {from_pipeline: string, to_pipeline: string, event_types: {items: string, minItems: 1}}}
   Group:
     properties:

@@ -36,7 +36,7 @@ export function changes(before, after) {
   const was = before?.pipelines || [], list = [];
   for (const now of after.pipelines) {
     const old = was.find(p => p.name === now.name);
-    const lines = diff(old?.source ?? '', now.source), set = settings(old || {}, now, ['worker_affinity', 'worker_selector', 'replicas', 'partition_key']);
+    const lines = diff(old?.source ?? '', now.source), set = settings(old || {}, now, ['worker_affinity', 'worker_selector', 'replicas', 'partition_key', 'state']);
     if (!old) list.push({ name: now.name, what: 'new', lines: lines.filter(l => l[0] === '+'), settings: set });
     else if (set.length || lines.some(l => l[0] !== ' ')) list.push({ name: now.name, what: 'changes', lines, settings: set });
   }

@@ -84,6 +84,7 @@ static const struct wire_field assignment_rows[] = {
     { .key = "replicas", WIRE_U32, AT(run_assignment, replicas), .min = 1, .max = LIMIT_REPLICAS_MAX, .fallback = 1 },
     { .key = "partition_key", WIRE_TEXT, AT(run_assignment, partition_key), .max = LIMIT_CONNECTOR_PARAM_BYTES_MAX },
     { .key = "dead_letter", WIRE_OBJECT, AT(run_assignment, dead_letter), .inner = &dead_letter_fields },
+    { .key = "state_disk", WIRE_TEXT, AT(run_assignment, state_disk), .max = LIMIT_NAME_BYTES_MAX },
     { .key = "hold", WIRE_BOOL, AT(run_assignment, is_held) },
     { .key = "follow", WIRE_BOOL, AT(run_assignment, is_standby) },
     { .key = "must_reach", WIRE_BOOL, AT(run_assignment, must_reach) },

@@ -38,7 +38,8 @@ static bool lists_equal(const struct text_list *a, const struct text_list *b)
 static bool pipelines_equal(const struct spec_pipeline *a, const struct spec_pipeline *b)
 {
     return strcmp(a->source, b->source) == 0 && a->replicas == b->replicas && optional_equal(a->worker_affinity, b->worker_affinity) &&
-           optional_equal(a->partition_key, b->partition_key) && labels_equal(&a->worker_selector, &b->worker_selector);
+           optional_equal(a->partition_key, b->partition_key) && optional_equal(a->state_disk, b->state_disk) &&
+           labels_equal(&a->worker_selector, &b->worker_selector);
 }
 
 bool program_views_equal(struct program_view a, struct program_view b)
@@ -84,6 +85,7 @@ const struct fields *program_copy_fields(void)
         { "worker_selector", FIELD_LIST, offsetof(self, pipeline.worker_selector), NULL, label_fields },
         { "replicas", FIELD_U32, offsetof(self, pipeline.replicas), NULL, NULL },
         { "partition_key", FIELD_TEXT, offsetof(self, pipeline.partition_key), NULL, NULL },
+        { "state_disk", FIELD_TEXT, offsetof(self, pipeline.state_disk), NULL, NULL },
         { "connectors", FIELD_TEXTS, offsetof(self, connectors), NULL, NULL },
         { "dead_letter_connector", FIELD_TEXT, offsetof(self, dead_letter_connector), NULL, NULL },
         { "dead_letter_topic", FIELD_TEXT, offsetof(self, dead_letter_topic), NULL, NULL },

@@ -103,6 +103,19 @@ static int check_pipeline_name(struct reader *r, const struct spec_pipeline *pip
     return 0;
 }
 
+static int read_state(struct reader *r, const struct json *item, struct spec_pipeline *out)
+{
+    const struct json *state = member_of(item, "state");
+    if (state == NULL) return 0;
+    if (!json_is(state, JSON_OBJECT)) return complain(r, ERR_TYPE, "state", "must be an object");
+    if (member_of(state, "disk") == NULL) return 0;
+    const char *disk = json_text_or(state, "disk", "");
+    if (strcmp(disk, "lazy") != 0 && strcmp(disk, "sync") != 0 && strcmp(disk, "off") != 0)
+        return complain(r, ERR_INVALID, "state.disk", "must be lazy, sync or off");
+    out->state_disk = mem_strdup(disk);
+    return 0;
+}
+
 static int read_pipeline(struct reader *r, const struct json *item, struct spec_pipeline *out, struct map *names)
 {
     if (!json_is(item, JSON_OBJECT)) return complain(r, ERR_TYPE, "", "must be an object");
@@ -114,6 +127,7 @@ static int read_pipeline(struct reader *r, const struct json *item, struct spec_
     if (rc == 0) rc = read_labels(r, item, "worker_selector", &out->worker_selector);
     if (rc == 0) rc = read_replicas(r, item, &out->replicas);
     if (rc == 0) rc = read_text(r, item, "partition_key", false, &out->partition_key);
+    if (rc == 0) rc = read_state(r, item, out);
     return rc;
 }
 
@@ -255,11 +269,24 @@ int spec_parse(struct spec **out, const struct json *body, const char *path_name
     return rc;
 }
 
+static int check_state_fields(const struct json *pipelines, struct text_builder *why)
+{
+    int rc = 0;
+    uint32_t at = 0;
+    for (const struct json *item = json_first(pipelines); item != NULL && rc == 0; item = json_next(item)) {
+        char where[48];
+        (void)snprintf(where, sizeof where, "pipelines[%u].state.", at++);
+        rc = known_fields_check(json_get(item, "state"), "disk", where, why);
+    }
+    return rc;
+}
+
 int spec_check_fields(const struct json *body, struct text_builder *why)
 {
     int rc = known_fields_check(body, "name pipelines routes dead_letter", "", why);
     if (rc == 0)
-        rc = known_fields_check_list(json_get(body, "pipelines"), "name source worker_affinity worker_selector replicas partition_key", "pipelines", why);
+        rc = known_fields_check_list(json_get(body, "pipelines"), "name source worker_affinity worker_selector replicas partition_key state", "pipelines", why);
+    if (rc == 0) rc = check_state_fields(json_get(body, "pipelines"), why);
     if (rc == 0) rc = known_fields_check_list(json_get(body, "routes"), "from_pipeline to_pipeline event_types", "routes", why);
     if (rc == 0) rc = known_fields_check(json_get(body, "dead_letter"), "connector topic", "dead_letter.", why);
     return rc;
@@ -285,6 +312,13 @@ uint32_t spec_instances(const struct spec *spec)
     uint32_t count = 0;
     for (uint32_t i = 0; i < spec->pipelines.count; i++) count += spec->pipelines.items[i].replicas;
     return count;
+}
+
+bool spec_names_disk(const struct spec *spec)
+{
+    for (uint32_t i = 0; i < spec->pipelines.count; i++)
+        if (spec->pipelines.items[i].state_disk != NULL) return true;
+    return false;
 }
 
 const struct spec_pipeline *spec_pipeline_find(const struct spec *spec, struct text name)
@@ -314,6 +348,7 @@ static void free_pipeline(struct spec_pipeline *pipeline)
     free(pipeline->worker_affinity);
     labels_free(&pipeline->worker_selector);
     free(pipeline->partition_key);
+    free(pipeline->state_disk);
 }
 
 static void free_route(struct spec_route *route)

@@ -22,6 +22,12 @@ static void write_pipeline(struct json_writer *w, const struct spec_pipeline *pi
     write_labels(w, "worker_selector", &pipeline->worker_selector);
     json_field_u64(w, "replicas", pipeline->replicas);
     json_field_cstr(w, "partition_key", pipeline->partition_key);
+    if (pipeline->state_disk != NULL) {                  /* else the normal form is that of versions that do not know it */
+        json_put_key(w, "state");
+        json_begin_object(w);
+        json_field_cstr(w, "disk", pipeline->state_disk);
+        json_end_object(w);
+    }
     json_end_object(w);
 }
 

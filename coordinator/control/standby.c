@@ -286,11 +286,17 @@ void standby_told(struct change *change, struct instance *instance, const struct
 
 /* ---- who else has it ---- */
 
+bool instance_is_on_disk_of(const struct control *c, const struct instance *instance, const struct worker *worker)
+{
+    const char *disk = instance_spec_elsewhere(c, instance)->state_disk;
+    return worker->keeps_state && (disk == NULL || strcmp(disk, "off") != 0);
+}
+
 const struct worker *instance_keeper(const struct control *c, const struct instance *instance)
 {
     const struct worker *worker = instance_can_remember(instance) ? control_worker(c, instance->ran_on) : NULL;
     bool went_on_alone = instance->ran_before_epoch == instance->ran_epoch;              /* it lived a moment ago, and may only be cut off */
-    return worker != NULL && (worker->keeps_state || went_on_alone) ? worker : NULL;
+    return worker != NULL && (instance_is_on_disk_of(c, instance, worker) || went_on_alone) ? worker : NULL;
 }
 
 /* ---- why there is none ---- */

@@ -430,6 +430,7 @@ bool instance_is_former_followed(const struct instance *instance);
 bool instance_can_remember(const struct instance *instance);
 /* The worker that has what it remembers on its disk, there or not; NULL: none has. Who else runs it begins anew, unless a standby is in sync. */
 const struct worker *instance_keeper(const struct control *c, const struct instance *instance);
+bool instance_is_on_disk_of(const struct control *c, const struct instance *instance, const struct worker *worker);      /* if that runs or follows it */
 /* Why it has no standby in sync; NULL: it has, or remembers nothing, or the copy is under way. */
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance);
 /* Is it unknown that brokers lost so many of its sessions in this epoch? An epoch counts from 0. */

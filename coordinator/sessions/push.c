@@ -146,7 +146,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .pipeline_id = instance->pipeline_id, .group = instance->group->name, .name = name_of(pipeline, instance->replica, arena), .replica = instance->replica,
         .replicas = pipeline->replicas, .epoch = epoch, .version = program.version, .source = pipeline->source,
         .connectors = connectors, .connectors_count = count, .partition_key = pipeline->partition_key,
-        .dead_letter = { program.dead_letter_connector, program.dead_letter_topic },
+        .dead_letter = { program.dead_letter_connector, program.dead_letter_topic }, .state_disk = pipeline->state_disk,
         .is_held = is_held(instance, epoch), .must_reach = is_held(instance, epoch) && instance_must_reach(instance),
         .is_draining = program.is_draining, .origin = origin_of(control, instance, epoch, arena),
         .is_standby = is_standby(instance, epoch), .standby = standby_of(control, instance, epoch, arena),

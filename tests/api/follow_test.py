@@ -453,6 +453,14 @@ def test_a_standby_that_lies_about_its_state_is_given_up(world, tampered, lie, c
         two.boss.wait("Report", pipeline_id=pipeline, epoch=2, state_lost="its standby had come to other results")
 
 
+def test_a_disk_that_is_asked_for_and_missing_is_told(world):
+    broker, (one, _), line = world
+    pipeline = str(uuid.uuid4())
+    one.assign(pipeline, 1, broker, state_disk="sync")
+    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, state="running")
+    assert "start it with --state-dir" in one.process.wait_line(" state_no_disk ")
+
+
 def test_a_full_disk_stops_nothing_and_is_told(world, tmp_path):
     broker, workers, line = world
     disk = tmp_path / "small"

@@ -198,16 +198,17 @@ def test_what_came_while_no_coordinator_answered_is_not_forgotten_either(tmp_pat
         assert cluster.events_of("state_lost") == []
 
 
-@pytest.mark.parametrize("flags", [["--state-sync"], []], ids=["synced", "not synced"])
-def test_a_power_cut_costs_what_the_setting_says(tmp_path, flags):
-    """Of the only worker: what its disk has not is gone. Without --state-sync that is told each time."""
+@pytest.mark.parametrize("flags, disk, cuts", [(["--state-sync"], None, KILLS), ([], None, KILLS), ([], "sync", 1), (["--state-sync"], "lazy", 1)],
+                         ids=["synced", "not synced", "synced by the pipeline", "not synced by the pipeline"])
+def test_a_power_cut_costs_what_the_setting_says(tmp_path, flags, disk, cuts):
+    """Of the only worker: what its disk has not is gone. Unless it is synced that is told each time."""
     power, state = PowerCut(tmp_path / "power"), tmp_path / "state"
     with Cluster(coordinators=1, workers=1, worker_flags=["--state-dir", state, *flags], env=power.env) as cluster:
-        deploy(cluster)
+        deploy(cluster, state={"disk": disk})
         results = Results(cluster.broker.port)
         wait_until(lambda: power.has_synced(state), 30, "the journal to be on the disk, though nothing comes")
         source = Source(cluster.broker.port, ["in/0"]).start(RATE)
-        for _ in range(KILLS):
+        for _ in range(cuts):
             wait_until(lambda: power.has_synced(state), 30, "a part of the journal to be on the disk")
             results.wait_distinct(results.distinct() + RATE // 20)
             cluster.workers[0].process.kill()
@@ -216,10 +217,33 @@ def test_a_power_cut_costs_what_the_setting_says(tmp_path, flags):
             wait_until(lambda: place(cluster)[1] == "Running", 30, "the pipeline to run again")
         wanted = finish(source, results)
         lost = [e["why"] for e in cluster.events_of("state_lost")]               # told when it runs again, which is not known at once after a death
-        if flags:
+        if disk == "sync" or (flags and not disk):
             assert differences(once(results.results), wanted) == [] and lost == []
         else:
-            assert lost == ["the machine went down, and with it up to a second of inputs"] * KILLS
+            assert lost == ["the machine went down, and with it up to a second of inputs"] * cuts
+
+
+def test_what_is_kept_off_the_disk_goes_on_with_its_standby(tmp_path):
+    """An update takes it off, with what it remembers. Who comes back has nothing, and is not waited for."""
+    with disks(Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]), tmp_path) as cluster:
+        deploy(cluster, SUMS)
+        results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]).publish(5)
+        wait_in_sync(cluster)
+        assert results.wait_distinct(5) and len(list(tmp_path.glob("*/*.journal"))) == 2
+        answer = cluster.api().put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": SUMS, "state": {"disk": "off"}}]})
+        assert answer.status == 200 and answer.json["version"] == 2, answer
+        wait_until(lambda: list(tmp_path.glob("*/*.journal")) == [], 30, "the journals to go")
+        wait_in_sync(cluster)
+        owner = cluster.worker(place(cluster)[0])
+        owner.kill()
+        source.publish(5).close()
+        assert results.wait_distinct(10) and list(tmp_path.glob("*/*.journal")) == []
+        results.close()
+        assert once(results.results)["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(10)]
+        wait_elsewhere(cluster, owner.id)
+        cluster.worker(place(cluster)[0]).kill()
+        owner.start()
+        assert [e["why"] for e in wait_until(lambda: cluster.events_of("state_lost"), 30, "it to begin anew")] == ["the worker that had it is gone"]
 
 
 def test_a_journal_that_begins_anew_beside_a_standby_has_the_results_that_wait_for_it(tmp_path):

@@ -3,6 +3,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/limits.h"
+#include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
 #include "worker/host/journal.h"
@@ -163,6 +164,12 @@ static void entry_remember(struct entry *entry)
     entry->before = NULL;
     host_forget_oldest(entry->host);
 }
+/* The journal of a version that wrote one would be a state of the past. */
+static void entry_look_at_disk(const struct entry *entry, const struct instance *instance)
+{
+    if (instance->lacks_disk) log_event(EVENT_STATE_NO_DISK, "pipeline=%s", log_quote(instance->label));
+    if (instance->state_dir == NULL && entry->host->state_dir != NULL) journal_remove(entry->host->state_dir, entry->pipeline_id);
+}
 static void entry_open_next(struct entry *entry)
 {
     entry_stop_reaching(entry);
@@ -171,6 +178,7 @@ static void entry_open_next(struct entry *entry)
     struct instance *instance = entry->next;
     struct host *host = entry->host;
     entry_drop_state(entry);             /* from here on it is of the past */
+    entry_look_at_disk(entry, instance);
     entry->next = NULL;
     entry->instance = instance;
     entry->is_instance_closing = false;
@@ -232,7 +240,7 @@ static void entry_close_instance(struct entry *entry, bool forget_session)
 {
     if (entry->instance == NULL || entry->is_instance_closing) return;
     entry->is_instance_closing = true;
-    bool is_kept = !entry->host->is_closing || entry->host->state_dir != NULL;
+    bool is_kept = !entry->host->is_closing || entry->instance->state_dir != NULL;
     bool has_heir = !forget_session && is_kept && pipeline_can_remember(entry->instance->pipeline);
     instance_post(entry->instance, forget_session ? close_forgetting : has_heir ? close_handing_over : close_keeping);
 }

@@ -59,6 +59,7 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
     to->group = copy_cstr(arena, from->group == NULL ? "" : from->group);
     to->name = copy_cstr(arena, from->name);
     to->partition_key = copy_cstr(arena, from->partition_key);
+    to->state_disk = copy_cstr(arena, from->state_disk);
     to->source = copy_cstr(arena, from->source);
     to->connectors = copy_connectors(arena, from->connectors, from->connectors_count);
     to->dead_letter = (struct run_dead_letter){ copy_cstr(arena, from->dead_letter.connector), copy_cstr(arena, from->dead_letter.topic) };

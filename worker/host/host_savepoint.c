@@ -167,7 +167,7 @@ void entry_keep_state(struct entry *entry)
 {
     struct instance *instance = entry->instance;
     bool is_wanted = instance->is_handed_over && !entry->host->is_closing;
-    bool is_lost = entry->host->is_closing && entry->host->state_dir == NULL && instance->how == CONNECTION_KEEP_SESSION;
+    bool is_lost = entry->host->is_closing && instance->state_dir == NULL && instance->how == CONNECTION_KEEP_SESSION;
     if (is_lost && pipeline_has_state(instance->pipeline))
         log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label), instance->epoch, log_quote("the process ends"));
     if (is_wanted) {                     /* also one that remembers nothing: its clock goes on */
@@ -200,7 +200,7 @@ static bool begin_anew(struct entry *entry, const char *why)
 static void on_read(uv_work_t *work)
 {
     struct state_job *job = container_of(work, struct state_job, work);
-    if (job->is_journal) job->rc = journal_read(job->instance, job->entry->origin.epoch, &job->forgotten);
+    if (job->is_journal) job->rc = journal_read(job->instance, job->entry->host->state_dir, job->entry->origin.epoch, &job->forgotten);
     else job->rc = instance_read_memory(job->instance, bytes_buffer_view(&job->entry->savepoint.bytes), &job->forgotten);
 }
 static void on_read_done(uv_work_t *work, int status UNUSED)

@@ -215,6 +215,7 @@ struct instance {
     struct journal *journal;             /* journal.c; NULL: what it remembers is not on disk */
     const char *state_dir;               /* for that; NULL: none */
     bool is_state_synced;                /* and on the disk at once */
+    bool lacks_disk;                     /* the pipeline asks for one, and the worker has none */
     const struct tls_files *peers;       /* for connections to other workers; NULL: none are configured */
     uint64_t taken;                      /* inputs, with the current one */
     uint64_t cause;                      /* which of them is handled, or has caused what leaves now */

@@ -451,8 +451,6 @@ static void make_identity(struct instance *instance, const struct instance_spec 
     instance->name = mem_strdup(spec->name);
     instance->worker_id = mem_strdup(from->worker_id);
     instance->workdir = mem_strdup(from->workdir);
-    instance->state_dir = from->state_dir;
-    instance->is_state_synced = from->is_state_synced;
     instance->peers = from->peers;
     instance->replica = spec->replica;
     instance->replicas = spec->replicas;
@@ -462,6 +460,15 @@ static void make_identity(struct instance *instance, const struct instance_spec 
     instance->is_one_of_many = spec->replicas > 1 && spec->partition_key == NULL;
     text_append_format(&label, "%s%s%s", spec->group, spec->group[0] == '\0' ? "" : "/", spec->name);
     instance->label = text_builder_take(&label);
+}
+/* What the pipeline says goes before what its worker does by itself. */
+static void make_disk(struct instance *instance, const struct instance_spec *from)
+{
+    struct text disk = text_of(from->spec->state_disk);
+    bool is_asked = text_is(disk, "lazy") || text_is(disk, "sync");
+    instance->state_dir = text_is(disk, "off") ? NULL : from->state_dir;
+    instance->is_state_synced = is_asked ? text_is(disk, "sync") : from->is_state_synced;
+    instance->lacks_disk = is_asked && from->state_dir == NULL && instance->has_memory;
 }
 int instance_create(struct instance **out, const struct instance_spec *spec, struct text_builder *why)
 {
@@ -474,6 +481,7 @@ int instance_create(struct instance **out, const struct instance_spec *spec, str
     if (rc == 0) rc = make_dead_letters(&making);
     if (rc == 0) make_sessions(&making);
     if (rc == 0) count_qos_2_sinks(instance);
+    if (rc == 0) make_disk(instance, spec);
     if (rc != 0) {
         instance_free(instance);
         return rc;

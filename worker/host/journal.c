@@ -347,13 +347,13 @@ static int read_blocks(FILE *file, struct instance *instance, enum ending *endin
     if (rc == 0) text_append_cstr(why, "its journal is damaged");
     return ERR_CORRUPT;
 }
-int journal_read(struct instance *instance, uint64_t epoch, struct text_builder *why)
+int journal_read(struct instance *instance, const char *state_dir, uint64_t epoch, struct text_builder *why)
 {
     struct head head;
     char boot[BOOT_BYTES];
     enum ending ending = ENDING_CUT;
     OWNED(text_builder) path = { 0 };
-    path_of(&path, instance->state_dir, instance->pipeline_id, "");
+    path_of(&path, state_dir, instance->pipeline_id, "");
     FILE *file = fopen(text_builder_cstr(&path), "rbe");
     if (file == NULL) return ERR_NOT_FOUND;
     int rc = fread(&head, sizeof head, 1, file) != 1 || head.magic != JOURNAL_MAGIC || head.epoch < epoch ? ERR_NOT_FOUND : 0;

@@ -26,5 +26,5 @@ struct journal_file *journal_file_write(const struct instance *instance);
 void journal_file_free(struct journal_file *file);       /* NULL is ignored */
 /* An instance that is not open takes all that is there of `epoch` or a later one; of a standby only if that is `epoch`: then it has taken over, as
  * the coordinators say. ERR_NOT_FOUND: nothing; ERR_CORRUPT: nothing good. *why: what is missing, if anything is. */
-MUST_CHECK int journal_read(struct instance *instance, uint64_t epoch, struct text_builder *why);
+MUST_CHECK int journal_read(struct instance *instance, const char *state_dir, uint64_t epoch, struct text_builder *why);
 void journal_remove(const char *state_dir, const char *pipeline_id);

@@ -65,6 +65,7 @@ TEST(fields_that_people_misspell_are_refused_with_the_nearest)
         { "{'name':'g','pipelines':[{'name':'a'},{'name':'p','replica':2}]}", "pipelines[1].replica is no field here (did you mean `replicas`?)" },
         { "{'name':'g','routes':[{'colour':2}]}", "routes[0].colour is no field here" },
         { "{'name':'g','dead_letter':{'topik':'t'}}", "dead_letter.topik is no field here (did you mean `topic`?)" },
+        { "{'pipelines':[1,{'state':{'disc':'off'}}]}", "pipelines[1].state.disc is no field here (did you mean `disk`?)" },
         { "[1]", "" },
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
@@ -95,6 +96,24 @@ TEST(a_full_spec_survives_its_normal_form)
     CHECK(spec_pipeline_find(first.spec, TEXT("z")) == NULL);
     done(&first);
     done(&second);
+}
+
+TEST(what_a_pipeline_says_of_the_disk_is_in_the_normal_form_only_if_it_is_said)
+{
+    static const struct { const char *state, *end; int rc; } cases[] = {
+        { "{'disk':'sync'}", "null,\"state\":{\"disk\":\"sync\"}}]", 0 }, { "{'disk':null}", "null}]", 0 }, { "null", "null}]", 0 },
+        { "{'disk':'fast'}", "pipelines[0].state.disk must be lazy, sync or off", ERR_INVALID }, { "'off'", "pipelines[0].state must be an object", ERR_TYPE },
+    };
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        struct reading r;
+        char json[128];
+        (void)snprintf(json, sizeof json, "{'name':'g','pipelines':[{'name':'p','source':'s','state':%s}]}", cases[i].state);
+        read_spec(&r, json, NULL);
+        CHECK_INT(r.rc, cases[i].rc);
+        CHECK(strstr(text_builder_cstr(r.rc == 0 ? &r.normal : &r.why), cases[i].end) != NULL);
+        if (r.rc == 0) CHECK_INT(spec_names_disk(r.spec), i == 0);
+        done(&r);
+    }
 }
 
 TEST(what_is_wrong_is_named_by_its_path)
