@@ -54,6 +54,7 @@ def test_workers_die_and_every_event_counts_once(broker):
         hot.wait_quiet()
         filtered = compare(source, hot, {"in/0": "out/hot"})
         assert filtered["lost"] + filtered["foreign"] == [] and cluster.events_of("state_lost") == []
+        assert any(" fence_refused " in line for worker in cluster.workers for line in worker.process.lines)
         if broker == "rabbitmq":         # results may come twice, and what a dead worker had not acknowledged comes behind what is newer
             fives = once(results.results)["out/fives"]
             assert (len(fives), sum(five["sum"] for five in fives)) == (source.sent // 5, sum(range(source.sent)))

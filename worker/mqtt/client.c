@@ -541,8 +541,8 @@ static bool client_mark(struct connection *connection, const struct connection_m
 {
     struct mqtt_client *c = client_of(connection);
     struct mqtt_filter added[32];
-    if (!c->is_v5) return false;
-    if (c->phase != CLIENT_UP) return true;
+    c->marking.lacks_v5 = !c->is_v5;
+    if (!c->is_v5 || c->phase != CLIENT_UP) return c->is_v5;
     for (uint32_t i = 0; i < marks->added_count; i++) added[i] = (struct mqtt_filter){ .filter = marks->added[i] };
     if (marks->added_count > 0)
         mqtt_subscribe_write(tcp_link_out(c->link), &(struct mqtt_subscribe){ .id = CLIENT_MARK_ID, .filters = added, .count = marks->added_count }, true);
@@ -565,9 +565,9 @@ static void client_resume(struct connection *connection)
 static void client_disconnect(struct connection *connection)
 {
     struct mqtt_client *c = client_of(connection);
+    if (c->marking.lacks_v5) c->is_v5 = c->mqtt.is_v5;   /* a broker that hung up only once may have been taken for an old one */
     client_drop_link(c);
     c->phase = CLIENT_IDLE;
-    c->is_v5 = c->mqtt.is_v5;            /* a broker that hung up only once may have been taken for an old one */
 }
 
 /* ---- closing ------------------------------------------------------------------------------------------------------------- */

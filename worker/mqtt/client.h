@@ -60,6 +60,7 @@ struct client_marking {                  /* connection_class.mark */
     uint32_t added, removed;             /* so many answers are due */
     uint32_t found;
     uint8_t refused;                     /* the first reason; 0: none */
+    bool lacks_v5;                       /* this connection could not do it */
 };
 struct mqtt_client {
     struct connection base;
