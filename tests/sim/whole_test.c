@@ -163,7 +163,7 @@ static bool campaign(struct cluster *cluster)
         cluster_repair(cluster);
     }
     whole_broker_set_load(broker_of(cluster), false);
-    return sim_run_until(cluster->sim, is_done, cluster, 90000) && pipeline_of(cluster)->states_lost == 0;
+    return settles(cluster) && sim_run_until(cluster->sim, is_done, cluster, 90000) && pipeline_of(cluster)->states_lost == 0;
 }
 
 /* SIM_SEED=324 SIM_SEEDS=1 repeats one, SIM_SEEDS=10000 searches. With even seeds the broker uses a packet id again as soon as it may.
