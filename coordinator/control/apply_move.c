@@ -27,6 +27,8 @@ static bool has_successor(const struct instance *instance)
 static bool has_been_taken_over(const struct control *c, const struct instance *instance, enum move_reason reason)
 {
     bool is_from_before = reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE || reason == MOVE_FAILOVER;
+    bool has_not_tried = c->format >= CONTROL_FORMAT_WAITING && instance->target.waiting.error == NULL;      /* so the connector failed the dead one */
+    is_from_before |= reason == MOVE_CONNECTOR_FAILURE && has_not_tried;
     bool is_arriving = instance->target.worker != NULL && instance_is_gone(instance) && instance->ran_epoch == instance->target.epoch;
     return c->format >= CONTROL_FORMAT_GUARD && is_from_before && is_arriving && !worker_is_lost(instance->target.worker);
 }

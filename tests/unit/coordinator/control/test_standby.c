@@ -430,7 +430,7 @@ TEST(who_ran_it_before_a_stale_standby_is_waited_for_so_long_and_no_longer)
 /* It was asked for while the worker still lived, and comes into the log behind its death. */
 TEST(a_planned_move_does_not_disturb_a_standby_that_takes_over)
 {
-    static const enum move_reason reasons[] = { MOVE_MANUAL, MOVE_DRAIN, MOVE_REBALANCE, MOVE_FAILOVER };
+    static const enum move_reason reasons[] = { MOVE_MANUAL, MOVE_DRAIN, MOVE_REBALANCE, MOVE_FAILOVER, MOVE_CONNECTOR_FAILURE };
     for (size_t i = 0; i < 2 * ARRAY_COUNT(reasons); i++) {
         struct world w;
         begin_in_sync(&w);
