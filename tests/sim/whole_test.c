@@ -192,5 +192,6 @@ TEST(whatever_fails_each_result_comes_once_and_is_right)
     printf("%" PRIu64 " faults, %" PRIu64 " results; %" PRIu64 " inputs and %" PRIu64 " results were sent again\n", count * FAULTS, sum.results,
            sum.inputs_repeated, sum.results_repeated);
     printf("%" PRIu64 " fences, %" PRIu64 " stale standbys\n", sum.fences, sum.stale);
-    CHECK(count == 1 || (sum.inputs_repeated > 0 && sum.results_repeated > 0 && sum.stale > 0));
+    CHECK(count == 1 || (sum.inputs_repeated > 0 && sum.results_repeated > 0));
+    CHECK(count < 30 || sum.stale > 0);                  /* one seed in three has one */
 }
