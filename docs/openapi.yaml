@@ -107,7 +107,7 @@ coordinator:
     summary: Deploys a pipeline group
     request: Spec
     answers: {200: Group, 201: Group}
-    errors: [group_exists, superseded, invalid_spec, invalid_vpl, no_workers_available]
+    errors: [group_exists, older_members, superseded, invalid_spec, invalid_vpl, no_workers_available]
   groups_list: {summary: Pipeline groups, answers: {200: {page: pipeline_groups, of: Group}}}
   group_get: {summary: A pipeline group, answers: {200: Group}, errors: [group_not_found]}
   group_put:
@@ -115,7 +115,7 @@ coordinator:
     headers: [if-match]
     request: SpecOfPath
     answers: {200: [Group, Plan], 201: Group}
-    errors: [superseded, version_mismatch, invalid_spec, invalid_vpl]
+    errors: [older_members, superseded, version_mismatch, invalid_spec, invalid_vpl]
   group_delete:
     summary: Removes a pipeline group
     headers: [if-match]
@@ -145,7 +145,11 @@ coordinator:
     request: {properties: {source: string, against: string}, optional: [against], additionalProperties: true}
     answers: {200: {properties: {valid: boolean, diagnostics: {items: Diagnostic}}}}
     errors: [pipeline_not_found]
-  explain: {summary: Says what a group would change and where it would go, request: Spec, answers: {200: Plan}, errors: [invalid_spec, invalid_vpl]}
+  explain:
+    summary: Says what a group would change and where it would go
+    request: Spec
+    answers: {200: Plan}
+    errors: [older_members, invalid_spec, invalid_vpl]
   trial:
     summary: "What a program would do with some events; nothing is published"
     request:
@@ -386,7 +390,8 @@ schemas:
       worker_selector: [{additionalProperties: string}, "null"]
       replicas: [{type: integer, minimum: 0, maximum: LIMIT_REPLICAS_MAX}, "null"]
       partition_key: [string, "null"]
-    optional: [worker_affinity, worker_selector, replicas, partition_key]
+      state: [{properties: {disk: [{enum: [lazy, sync, "off"]}, "null"]}, optional: [disk]}, "null"]
+    optional: [worker_affinity, worker_selector, replicas, partition_key, state]
   Route: {properties: {from_pipeline: string, to_pipeline: string, event_types: {items: string, minItems: 1}}}
   Group:
     properties:

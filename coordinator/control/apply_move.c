@@ -27,6 +27,8 @@ static bool has_successor(const struct instance *instance)
 static bool has_been_taken_over(const struct control *c, const struct instance *instance, enum move_reason reason)
 {
     bool is_from_before = reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE || reason == MOVE_FAILOVER;
+    bool has_not_tried = c->format >= CONTROL_FORMAT_WAITING && instance->target.waiting.error == NULL;      /* so the connector failed the dead one */
+    is_from_before |= reason == MOVE_CONNECTOR_FAILURE && has_not_tried;
     bool is_arriving = instance->target.worker != NULL && instance_is_gone(instance) && instance->ran_epoch == instance->target.epoch;
     return c->format >= CONTROL_FORMAT_GUARD && is_from_before && is_arriving && !worker_is_lost(instance->target.worker);
 }
@@ -178,6 +180,7 @@ static void owner_reported(struct change *change, struct instance *instance, con
     case RUN_FAILED:
     case RUN_STOPPED:
     case RUN_DRAINED:
+    case RUN_STALE:
     case RUN_FENCED: failed(change, instance, report); return;
     case RUN_PREPARED: return;
     }
@@ -265,7 +268,8 @@ static void report_apply(struct change *change, const struct command_report *rep
     struct report_view said = { .epoch = report->epoch, .state = report->state, .error = report->error, .is_former_running = report->is_former_running };
     if (!instance_report_matters(instance, worker, said)) return;
     if (report->state == RUN_DRAINED && draining_ended(change, instance)) return;
-    if (instance->target.worker == worker && report->epoch == instance->target.epoch) target_reported(change, instance, report);
+    if (report->state == RUN_STALE && instance->ran_before_on != NULL) standby_was_stale(change, instance);
+    else if (instance->target.worker == worker && report->epoch == instance->target.epoch) target_reported(change, instance, report);
     else if (instance->target.worker != NULL || instance_awaits_target(instance)) source_reported(change, instance, report);
     else owner_reported(change, instance, report);
 }

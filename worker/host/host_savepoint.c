@@ -16,6 +16,7 @@
 
 #define KEPT_MS 60000u                   /* the next owner asks at once */
 #define LOOK_MS 10000u
+#define FENCE_NAME "$fence"              /* in the place of a client id, so that a version that does not know it skips it */
 
 struct state_job {                       /* on the thread pool: a large state takes longer than a loop may stand still */
     uv_work_t work;
@@ -94,20 +95,22 @@ static void keep(struct entry *entry, uint64_t epoch, struct bytes_buffer *bytes
 
 /* ---- writing ------------------------------------------------------------------------------------------------------------- */
 /* By broker session: what has come by it lately, and would come again if its acknowledgement was lost; and how many outputs there were. */
+static void write_session(const char *name, uint64_t number, const struct recent *recent, struct bytes_buffer *out)
+{
+    uint32_t length = (uint32_t)strlen(name);
+    if (recent->inputs == NULL && number == 0) return;
+    bytes_buffer_append(out, &length, sizeof length);
+    bytes_buffer_append(out, name, length);
+    bytes_buffer_append(out, &number, sizeof number);
+    recent_write(recent, out);
+}
 static void write_recent(const struct instance *instance, struct bytes_buffer *out)
 {
-    for (uint32_t i = 0; i < instance->lanes_count; i++) {
-        const struct lane *lane = &instance->lanes[i];
-        uint32_t length = (uint32_t)strlen(lane->client_id);
-        if (lane->recent.inputs == NULL && lane->made == 0) continue;
-        bytes_buffer_append(out, &length, sizeof length);
-        bytes_buffer_append(out, lane->client_id, length);
-        bytes_buffer_append(out, &lane->made, sizeof lane->made);
-        recent_write(&lane->recent, out);
-    }
+    for (uint32_t i = 0; i < instance->lanes_count; i++) write_session(instance->lanes[i].client_id, instance->lanes[i].made, &instance->lanes[i].recent, out);
+    write_session(FENCE_NAME, instance->fence.unread, &(struct recent){ 0 }, out);
     bytes_buffer_append(out, &(uint32_t){ 0 }, sizeof(uint32_t));
 }
-static bool read_recent(const struct instance *instance, struct bytes *in)
+static bool read_recent(struct instance *instance, struct bytes *in)
 {
     uint32_t length;
     struct bytes id;
@@ -120,7 +123,7 @@ static bool read_recent(const struct instance *instance, struct bytes *in)
             if (text_is(client_id, instance->lanes[i].client_id)) lane = &instance->lanes[i];
         bool is_read = bytes_take(in, &lane->made, sizeof lane->made) && recent_read(&lane->recent, in);
         recent_free(&nobody.recent);
-        if (!is_read) return false;
+        if (!is_read || (text_is(client_id, FENCE_NAME) && !fence_take_unread(&instance->fence, nobody.made))) return false;
     }
     return false;
 }
@@ -164,7 +167,7 @@ void entry_keep_state(struct entry *entry)
 {
     struct instance *instance = entry->instance;
     bool is_wanted = instance->is_handed_over && !entry->host->is_closing;
-    bool is_lost = entry->host->is_closing && entry->host->state_dir == NULL && instance->how == CONNECTION_KEEP_SESSION;
+    bool is_lost = entry->host->is_closing && instance->state_dir == NULL && instance->how == CONNECTION_KEEP_SESSION;
     if (is_lost && pipeline_has_state(instance->pipeline))
         log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label), instance->epoch, log_quote("the process ends"));
     if (is_wanted) {                     /* also one that remembers nothing: its clock goes on */
@@ -197,7 +200,7 @@ static bool begin_anew(struct entry *entry, const char *why)
 static void on_read(uv_work_t *work)
 {
     struct state_job *job = container_of(work, struct state_job, work);
-    if (job->is_journal) job->rc = journal_read(job->instance, job->entry->origin.epoch, &job->forgotten);
+    if (job->is_journal) job->rc = journal_read(job->instance, job->entry->host->state_dir, job->entry->origin.epoch, &job->forgotten);
     else job->rc = instance_read_memory(job->instance, bytes_buffer_view(&job->entry->savepoint.bytes), &job->forgotten);
 }
 static void on_read_done(uv_work_t *work, int status UNUSED)
