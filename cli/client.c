@@ -106,7 +106,8 @@ static int call_server(struct client *client, size_t server, enum http_method me
     INVARIANT(rc == 0);                      /* the call has its own, shorter deadline */
     if (pending.error != 0) {
         if (pending.refusal != NULL)
-            fprintf(client->errors, "perun: %s: %s; see --tls-ca-cert, --tls-client-cert\n", client->options->servers.items[server], pending.refusal);
+            fprintf(client->errors, "perun: %s: %s%s\n", client->options->servers.items[server], pending.refusal,
+                    pending.error == ERR_INVALID ? "" : "; see --tls-ca-cert, --tls-client-cert");
         free(pending.answer.body);
         return pending.error;
     }

@@ -253,6 +253,14 @@ static void append_request(struct bytes_buffer *out, const struct http_call *cal
     bytes_buffer_append(out, call->body.data, call->body.length);
 }
 
+/* With one, whoever chose the value would write headers and whole requests of their own. */
+static bool has_line_break(const struct http_call *call)
+{
+    for (size_t i = 0; i < call->headers_count; i++)
+        if (strpbrk(call->headers[i].value, "\r\n") != NULL) return true;
+    return false;
+}
+
 struct http_client_request *http_client_start(struct net_loop *loop, const struct http_call *call)
 {
     struct http_client_request *r = mem_zalloc(sizeof *r);
@@ -266,7 +274,8 @@ struct http_client_request *http_client_start(struct net_loop *loop, const struc
         end(r, ERR_CANCELED);
         return r;
     }
-    if (call->method == HTTP_OTHER || url_parse(&url, call->url, URL_HTTP, NULL) != 0) {
+    if (has_line_break(call)) r->refusal = "a header, such as the key, has a line break";
+    if (r->refusal != NULL || call->method == HTTP_OTHER || url_parse(&url, call->url, URL_HTTP, NULL) != 0) {
         end(r, ERR_INVALID);
         return r;
     }

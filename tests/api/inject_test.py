@@ -101,6 +101,18 @@ def test_the_answer_of_another_server_is_passed_on_to_nobody(fresh, joined, port
         assert "company" not in answer.body.decode()
     assert len(other.requests) == 2
     assert coordinator.api.get("pipelines/grp/px").json["operators"] is None
+    is_error(coordinator.api.post("pipelines/grp/px/checkpoint", {}), 502, "routing_failed")
+
+
+def test_the_key_of_a_worker_carries_no_request_to_another_server(fresh, joined, port):
+    coordinator = fresh.coordinators[0]
+    other = port(worker_id="w-2")
+    joined(coordinator, "w-1", address=other.url, key="k\r\n\r\n" + '{"event_type":"A","fields":{}}' + "POST /admin HTTP/1.1\r\ncontent-length: 2\r\n\r\n{}")
+    coordinator.api.post("pipeline-groups", spec("grp"))
+    answer = coordinator.api.post("pipeline-groups/grp/inject", {"event_type": "A"})
+    is_error(answer, 502, "routing_failed")
+    assert other.requests == []
+    assert "line break" in answer.body.decode()
 
 
 def test_batches_as_list_and_as_text(fresh, joined, port):
