@@ -3,6 +3,7 @@
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/version.h"
+#include "coordinator/control/plan.h"
 #include "coordinator/node_internal.h"
 
 #define DUTY_TIMEOUT_MS 2000u
@@ -173,6 +174,7 @@ void node_duties(struct node *node)
         for (uint32_t i = 0; i < node->config.peers_count; i++) propose_duty(node, founder_put(node, &status, &node->config.peers[i]));
         propose_duty(node, scaling_seeded(node));
         propose_duty(node, format_raised(node));
+        propose_duty(node, plan_retention(node->control, clock_wall_ms(), node->config.id));
         propose_duty(node, node_state_check_next(node));
     }
     put_own_member(node);

@@ -66,6 +66,7 @@ static struct command *put_command(const struct request *req, const struct conne
     put->connector_type = command_text(command, text_of(spec->type));
     put->description = command_text(command, text_of(spec->description));
     put->may_exist = may_exist;
+    put->connectors_max = LIMIT_CONNECTORS_MAX;
     put->params.count = spec->params.count;
     put->params.items = command_items(command, spec->params.count, sizeof *put->params.items);
     for (uint32_t i = 0; i < spec->params.count; i++) {

@@ -103,7 +103,7 @@ void api_events_list(struct request *req)
     json_field_u64(w, "next_since", next);
     json_field_u64(w, "first_index", first_index(control));
     json_field_u64(w, "last_index", last_index(control));
-    json_field_bool(w, "truncated", control->history_count >= LIMIT_HISTORY_EVENTS_MAX && selection.since < first_index(control));
+    json_field_bool(w, "truncated", control->history_count >= control->retention.events && selection.since < first_index(control));
     json_end_object(w);
     request_respond_json(req, 200);
 }

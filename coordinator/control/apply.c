@@ -7,16 +7,12 @@
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
-/* What is refused or forgotten here goes by these limits, and by those of spec.c: members that differ in one of them come to different states. Who
- * changes one needs a new CONTROL_FORMAT, and keeps the old value for the formats before it. */
-_Static_assert(LIMIT_RAFT_NODES_MAX == 16 && LIMIT_WORKERS_MAX == 1000 && LIMIT_REMOVED_WORKERS_MAX == 1000 && LIMIT_LABELS_MAX == 32 &&
-               LIMIT_NAME_BYTES_MAX == 128 && LIMIT_CONNECTORS_MAX == 1000 && LIMIT_CONNECTOR_PARAMS_MAX == 32 && LIMIT_GROUPS_MAX == 10000 &&
-               LIMIT_PIPELINES_PER_GROUP_MAX == 1000 && LIMIT_INSTANCES_PER_GROUP_MAX == 10000 && LIMIT_REPLICAS_MAX == 64 &&
-               LIMIT_ROUTES_PER_GROUP_MAX == 1000 && LIMIT_VPL_SOURCE_BYTES_MAX == 64 << 10 && LIMIT_VERSIONS_PER_GROUP_MAX == 20 &&
-               LIMIT_FORMER_PROGRAMS_MAX == 4 && LIMIT_HEIRS_MAX == 4 && LIMIT_UNREACHED_MAX == 100 && LIMIT_MIGRATIONS_MAX == 10000 &&
-               LIMIT_HISTORY_EVENTS_MAX == 10000 && LIMIT_IDEMPOTENCY_KEYS_MAX == 10000 && LIMIT_IDEMPOTENCY_BYTES_MAX == 16 << 20 &&
-               LIMIT_IDEMPOTENCY_BODY_BYTES_MAX == 256 << 10 && LIMIT_IDEMPOTENCY_KEPT_MS == 24 * 3600 * 1000,
-               "a limit of the replicated state has changed: versions would not run together");
+_Static_assert(LIMIT_RAFT_NODES_MAX == 16, "numbers of members are part of the format: another range needs a new CONTROL_FORMAT");
+
+bool change_is_full(const struct change *change, size_t count, uint32_t count_max, uint32_t before_max)
+{
+    return count >= (count_max != 0 && change->c->format >= CONTROL_FORMAT_LIMITS ? count_max : before_max);
+}
 
 static int apply_cluster_created(struct change *change, const struct command_cluster_created *cmd)
 {
@@ -136,7 +132,6 @@ static int apply_member_removed(struct change *change, const struct command_memb
 static int apply_scaling_policy_set(struct change *change, const struct command_scaling_policy_set *cmd)
 {
     struct scaling_policy *policy = &change->c->scaling;
-    if (cmd->max_workers < cmd->min_workers || !(cmd->up_threshold >= cmd->down_threshold)) return ERR_INVALID;
     policy->min_workers = cmd->min_workers;
     policy->max_workers = cmd->max_workers;
     policy->up_threshold = cmd->up_threshold;
@@ -144,6 +139,18 @@ static int apply_scaling_policy_set(struct change *change, const struct command_
     policy->cooldown_s = cmd->cooldown_s;
     mem_replace(&policy->webhook_url, cmd->webhook_url);
     history_add(change, HISTORY_SCALING_POLICY_CHANGED, SUBJECT_SCALING, "policy", "", NULL);
+    return 0;
+}
+
+/* What is too much by now goes when the next of its kind comes. */
+static int apply_retention_set(struct change *change, const struct command_retention_set *cmd)
+{
+    struct retention retention = {
+#define KEPT(name, limit, first, least) .name = cmd->name,
+#include "coordinator/control/retention.def"
+    };
+    if (!retention_is_sound(&retention)) return ERR_INVALID;
+    change->c->retention = retention;
     return 0;
 }
 

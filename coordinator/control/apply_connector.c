@@ -23,7 +23,7 @@ static void tell(struct change *change, enum history_kind kind, const struct con
 
 static bool is_well_formed(const struct command_connector_put *cmd)
 {
-    if (cmd->name == NULL || cmd->connector_type == NULL || cmd->params.count > LIMIT_CONNECTOR_PARAMS_MAX) return false;
+    if (cmd->name == NULL || cmd->connector_type == NULL) return false;
     for (uint32_t i = 0; i < cmd->params.count; i++)
         if (cmd->params.items[i].key == NULL) return false;
     return true;
@@ -80,7 +80,7 @@ int apply_connector_put(struct change *change, const struct command_connector_pu
     if (!is_well_formed(cmd)) return ERR_INVALID;
     struct connector *connector = control_connector(change->c, cmd->name);
     if (connector == NULL && cmd->may_exist && change->c->format >= CONTROL_FORMAT_PUT) return ERR_NOT_FOUND;
-    if (connector == NULL && change->c->connectors.count >= LIMIT_CONNECTORS_MAX) return ERR_FULL;
+    if (connector == NULL && change_is_full(change, change->c->connectors.count, cmd->connectors_max, 1000)) return ERR_FULL;
     struct connector_spec spec;
     copy_spec(&spec, cmd);
     if (connector == NULL) {

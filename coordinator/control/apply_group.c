@@ -50,16 +50,13 @@ static void tell(struct change *change, enum history_kind kind, const struct gro
 static int parse_spec(struct put *put)
 {
     struct json *parsed = NULL;
-    struct json_error where;
-    struct text_builder why = { 0 };
     const struct json *body = json_get(json_get(put->change->cmd->tree, "data"), "spec");
     if (body == NULL) {
-        if (json_parse_bounded(&parsed, text_of(put->cmd->spec), LIMIT_JSON_NODES_BATCH_MAX, &where) != 0) return ERR_INVALID;
+        if (json_parse_written(&parsed, text_of(put->cmd->spec)) != 0) return ERR_INVALID;
         body = parsed;
     }
-    int rc = spec_parse(&put->spec, body, NULL, &why);
+    int rc = spec_read_stored(&put->spec, body);
     json_free(parsed);
-    text_builder_free(&why);
     return rc == 0 ? 0 : ERR_INVALID;
 }
 
@@ -69,7 +66,7 @@ static int check_identity(struct put *put)
     const struct command_group_put *cmd = put->cmd;
     if (cmd->version == 1) {
         if (control_group(c, put->spec->name) != NULL || control_group(c, cmd->id) != NULL) return ERR_EXISTS;
-        return c->groups.count >= LIMIT_GROUPS_MAX ? ERR_FULL : 0;
+        return change_is_full(put->change, c->groups.count, cmd->groups_max, 10000) ? ERR_FULL : 0;
     }
     put->group = map_get_cstr(&c->groups, cmd->id);
     if (put->group == NULL) return ERR_NOT_FOUND;
@@ -190,7 +187,7 @@ static void add_version(struct put *put)
     const struct command *cmd = put->change->cmd;
     for (uint32_t i = 0; i < group->versions.count; i++)
         if (group->versions.items[i].state == VERSION_ACTIVE) group->versions.items[i].state = VERSION_SUPERSEDED;
-    if (group->versions.count == LIMIT_VERSIONS_PER_GROUP_MAX) forget_version(group);
+    while (group->versions.count >= put->change->c->retention.versions) forget_version(group);
     group->versions.items = mem_realloc_array(group->versions.items, group->versions.count + 1, sizeof *group->versions.items);
     struct group_version *version = &group->versions.items[group->versions.count++];
     *version = (struct group_version){ .version = put->cmd->version, .action = put->cmd->action, .at_ms = cmd->at_ms };

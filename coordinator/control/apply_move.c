@@ -91,7 +91,7 @@ static void has_subscribed(struct change *change, struct instance *instance)
 static void source_has_subscribed(struct instance *instance)
 {
     program_list_free(&instance->previous);
-    program_list_add(&instance->previous, program_copy_of(program_view_of(instance->current.program)));
+    program_list_add(&instance->previous, program_copy_of(program_view_of(instance->current.program)), UINT32_MAX);
     instance->has_run = true;
     instance->was_down = false;
 }

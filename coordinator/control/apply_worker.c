@@ -140,11 +140,10 @@ static void take_over_fields(struct worker *worker, const struct command_worker_
 static int check_join(const struct change *change, const struct worker *worker, const struct command_worker_joined *cmd,
                       uint64_t incarnation)
 {
-    if (!text_is_name(text_of(cmd->id), LIMIT_NAME_BYTES_MAX) || cmd->session == 0 || cmd->labels.count > LIMIT_LABELS_MAX)
-        return ERR_INVALID;
+    if (cmd->id == NULL || cmd->session == 0) return ERR_INVALID;
     const struct removed_worker *removed = control_removed_worker(change->c, cmd->id);
     if (removed != NULL && incarnation <= removed->incarnation) return ERR_REFUSED;
-    if (worker == NULL) return change->c->workers.count >= LIMIT_WORKERS_MAX ? ERR_FULL : 0;
+    if (worker == NULL) return change_is_full(change, change->c->workers.count, cmd->workers_max, 1000) ? ERR_FULL : 0;
     if (incarnation < worker->incarnation) return ERR_STALE;
     return incarnation == worker->incarnation && cmd->session == worker->superseded_session ? ERR_STALE : 0;
 }
@@ -401,7 +400,7 @@ int apply_worker_undrained(struct change *change, const struct command_worker_un
 static void remember_removal(struct control *c, const struct worker *worker)
 {
     size_t position = 0;
-    while (c->removed_workers.count >= LIMIT_REMOVED_WORKERS_MAX) forget_removal(c, map_next(&c->removed_workers, &position)->key);
+    while (c->removed_workers.count >= c->retention.removed_workers) forget_removal(c, map_next(&c->removed_workers, &position)->key);
     struct removed_worker *removed = mem_zalloc(sizeof *removed);
     *removed = (struct removed_worker){ .id = mem_strdup(worker->id), .incarnation = worker->incarnation };
     map_put_cstr(&c->removed_workers, worker->id, removed);

@@ -5,18 +5,27 @@
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
-/* The slot behind the newest event; it owns nothing. */
+struct history_event *history_append(struct control *c)
+{
+    if (c->history_count == c->history_capacity) {
+        uint32_t capacity = c->history_capacity + c->history_capacity / 2 + 64;
+        struct history_event *ring = mem_zalloc_array(capacity, sizeof *ring);
+        for (uint32_t i = 0; i < c->history_count; i++) ring[i] = *control_history(c, i);
+        free(c->history);
+        c->history = ring;
+        c->history_capacity = capacity;
+        c->history_first = 0;
+    }
+    return &c->history[(c->history_first + c->history_count++) % c->history_capacity];
+}
+
 static struct history_event *next_slot(struct control *c)
 {
-    if (c->history == NULL) c->history = mem_zalloc_array(LIMIT_HISTORY_EVENTS_MAX, sizeof *c->history);
-    uint32_t at = (c->history_first + c->history_count) % LIMIT_HISTORY_EVENTS_MAX;
-    if (c->history_count < LIMIT_HISTORY_EVENTS_MAX) {
-        c->history_count++;
-        return &c->history[at];
+    for (; c->history_count >= c->retention.events; c->history_count--) {
+        fields_free(history_event_fields(), &c->history[c->history_first]);
+        c->history_first = (c->history_first + 1) % c->history_capacity;
     }
-    fields_free(history_event_fields(), &c->history[at]);
-    c->history_first = (c->history_first + 1) % LIMIT_HISTORY_EVENTS_MAX;
-    return &c->history[at];
+    return history_append(c);
 }
 
 static char *copy_or_null(const char *text)
@@ -91,13 +100,13 @@ static int compare_instances(const void *a, const void *b)
     return order != 0 ? order : strcmp(x->name, y->name);
 }
 
-static void put_waiting(struct json_writer *w, const struct instance **waiting, size_t count)
+static void put_waiting(struct json_writer *w, const struct instance **waiting, size_t count, uint32_t named_max)
 {
     OWNED(text_builder) path = { 0 };
     qsort((void *)waiting, count, sizeof(struct instance *), compare_instances);
     json_field_u64(w, "waiting_count", count);
     json_field_array(w, "waiting");
-    for (size_t i = 0; i < count && i < LIMIT_WAITING_NAMED_MAX; i++) {
+    for (size_t i = 0; i < count && i < named_max; i++) {
         text_builder_clear(&path);
         text_append_format(&path, "%s/%s", waiting[i]->group->name, waiting[i]->name);
         json_put_cstr(w, text_builder_cstr(&path));
@@ -131,7 +140,7 @@ void history_put_failover(struct json_writer *w, const struct control *c, const 
         json_field_u64(w, "half_ms", after_ms[(moved - 1) / 2]);
         json_field_u64(w, "last_ms", after_ms[moved - 1]);
     }
-    put_waiting(w, waiting, waiting_count);
+    put_waiting(w, waiting, waiting_count, c->retention.waiting_named);
     free((void *)waiting);
     free(after_ms);
     map_free(&moves);

@@ -23,15 +23,15 @@ static struct idempotency_record *find(const struct control *c, const char *acto
 }
 
 /* A clock that was set back makes nothing expire. */
-static bool is_expired(const struct idempotency_record *request, uint64_t now_ms)
+static bool is_expired(const struct control *c, const struct idempotency_record *request, uint64_t now_ms)
 {
-    return now_ms > request->at_ms && now_ms - request->at_ms >= LIMIT_IDEMPOTENCY_KEPT_MS;
+    return now_ms > request->at_ms && now_ms - request->at_ms >= c->retention.requests_ms;
 }
 
 const struct idempotency_record *control_request(const struct control *c, const char *actor, const char *key, uint64_t now_ms)
 {
     const struct idempotency_record *request = find(c, actor, key);
-    return request == NULL || is_expired(request, now_ms) ? NULL : request;
+    return request == NULL || is_expired(c, request, now_ms) ? NULL : request;
 }
 
 /* ---- bodies ---- */
@@ -48,7 +48,7 @@ static void count_body(struct control *c, struct idempotency_record *request)
 {
     c->requests_bytes += strlen(request->body);
     list_append(&c->requests_with_body, &request->with_body);
-    while (c->requests_bytes > LIMIT_IDEMPOTENCY_BYTES_MAX)
+    while (c->requests_bytes > c->retention.requests_bytes)
         drop_body(c, container_of(c->requests_with_body.next, struct idempotency_record, with_body));
 }
 
@@ -75,7 +75,7 @@ static void forget_old(struct control *c, uint64_t now_ms)
 {
     while (!list_is_empty(&c->requests_by_age)) {
         struct idempotency_record *oldest = container_of(c->requests_by_age.next, struct idempotency_record, by_age);
-        if (c->requests.count <= LIMIT_IDEMPOTENCY_KEYS_MAX && !is_expired(oldest, now_ms)) return;
+        if (c->requests.count <= c->retention.requests && !is_expired(c, oldest, now_ms)) return;
         forget(c, oldest);
     }
 }
@@ -120,7 +120,7 @@ static struct idempotency_record *remember(struct change *change, const char *ke
 static struct idempotency_record *known(struct change *change, const char *key)
 {
     struct idempotency_record *request = find(change->c, actor_of(change), key);
-    if (request == NULL || !is_expired(request, change->cmd->at_ms)) return request;
+    if (request == NULL || !is_expired(change->c, request, change->cmd->at_ms)) return request;
     forget(change->c, request);
     return NULL;
 }
@@ -140,7 +140,7 @@ void idempotency_claim(struct change *change)
 /* Status 0: only that it has begun, for an effect that is no command. */
 int apply_request_kept(struct change *change, const struct command_request_kept *cmd)
 {
-    if (cmd->key == NULL || (cmd->body != NULL && strlen(cmd->body) > LIMIT_IDEMPOTENCY_BODY_BYTES_MAX)) return ERR_INVALID;
+    if (cmd->key == NULL) return ERR_INVALID;
     struct idempotency_record *request = known(change, cmd->key);
     if (request != NULL && (request->hash != cmd->hash || request->status != 0 || cmd->status == 0)) return ERR_REPEATED;
     if (request == NULL) request = remember(change, cmd->key, cmd->hash, cmd->subject);

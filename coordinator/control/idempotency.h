@@ -7,7 +7,7 @@
  *
  * Bounds: the newest LIMIT_IDEMPOTENCY_KEYS_MAX keys of the last LIMIT_IDEMPOTENCY_KEPT_MS; answers up to
  * LIMIT_IDEMPOTENCY_BODY_BYTES_MAX each and LIMIT_IDEMPOTENCY_BYTES_MAX together. Beyond that the oldest bodies go first, but the
- * key stays: the answer is derived again, the effect is not repeated. */
+ * key stays: the answer is derived again, the effect is not repeated. Apply has the figures from control.retention. */
 #pragma once
 
 #include "coordinator/control/state.h"

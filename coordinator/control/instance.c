@@ -215,10 +215,10 @@ void instance_forget_heirs(struct instance *instance, uint64_t until_epoch)
     instance->heirs.count -= gone;
     if (gone > 0) memmove(instance->heirs.items, instance->heirs.items + gone, instance->heirs.count * sizeof *instance->heirs.items);
 }
-static void add_heir(struct instance *instance, const struct worker *worker, uint64_t epoch)
+static void add_heir(const struct control *c, struct instance *instance, const struct worker *worker, uint64_t epoch)
 {
     if (instance->ran_epoch == 0) return;
-    if (instance->heirs.count == LIMIT_HEIRS_MAX) instance_forget_heirs(instance, instance->heirs.items[0].epoch);
+    while (instance->heirs.count >= c->retention.heirs) instance_forget_heirs(instance, instance->heirs.items[0].epoch);
     instance->heirs.items = mem_realloc_array(instance->heirs.items, instance->heirs.count + 1, sizeof *instance->heirs.items);
     instance->heirs.items[instance->heirs.count++] = (struct heir){ .worker = mem_strdup(worker->id), .epoch = epoch };
 }
@@ -234,7 +234,7 @@ void instance_assign(struct change *change, struct instance *instance, struct wo
                      const char *migration_id)
 {
     uint64_t epoch = standby_stays(change, instance, target, reason) ? ++instance->last_epoch : next_epoch(change, instance);
-    add_heir(instance, target, epoch);
+    add_heir(change->c, instance, target, epoch);
     instance->assigned_at_ms = change->cmd->at_ms;
     if (instance->program == NULL) instance->version = instance->group->version;
     if (is_direct(instance, target, reason)) assign_directly(change, instance, target, epoch);
@@ -280,7 +280,7 @@ static void return_from_update(struct change *change, struct instance *instance,
     if (was_stopped) {
         instance->current.epoch = next_epoch(change, instance);
         instance->current.seq = 0;
-        add_heir(instance, instance->current.worker, instance->current.epoch);
+        add_heir(change->c, instance, instance->current.worker, instance->current.epoch);
         handover_step(change, instance, HANDOVER_OVER);
         instance->current.is_running = false;
         touch(change, instance->current.worker);

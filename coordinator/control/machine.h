@@ -9,7 +9,13 @@ struct change {               /* one apply */
     const struct command *cmd;
 };
 
+/* ---- apply.c ---- */
+/* Is there no room for one more beside `count`? The limit is the proposer's, and is compared here, so that writes under way cannot exceed it together.
+ * `before_max` is what a command without one means, and what older members go by: part of the format. */
+bool change_is_full(const struct change *change, size_t count, uint32_t count_max, uint32_t before_max);
+
 /* ---- history.c ---- */
+struct history_event *history_append(struct control *c);          /* a slot behind the newest event; it owns nothing */
 /* Copies all. `detail` is the text of a JSON object, NULL: {}. */
 void history_add(struct change *change, enum history_kind kind, enum subject_type type, const char *subject_id, const char *why,
                  const char *detail);

@@ -69,7 +69,7 @@ void migration_open(struct change *change, struct instance *instance, const char
         .epoch = instance->target.epoch,
         .created_at_ms = change->cmd->at_ms,
     };
-    if (c->migrations.count >= LIMIT_MIGRATIONS_MAX + PRUNE_BATCH) forget_oldest(c, LIMIT_MIGRATIONS_MAX);
+    if (c->migrations.count >= (uint64_t)c->retention.migrations + PRUNE_BATCH) forget_oldest(c, c->retention.migrations);
     map_put_cstr(&c->migrations, id, migration);
     c->migrations_open++;
     instance->migration = migration;

@@ -51,3 +51,5 @@ MUST_CHECK int plan_migrate(const struct plan_input *in, const struct instance *
                             enum placement_obstacle *obstacle, struct command **out);
 /* ASSIGNED with as few moves as level the workers; NULL if they are level. */
 struct command *plan_rebalance(const struct plan_input *in);
+/* NULL: the state keeps as much as this version wants, or an older member would not understand the command. */
+struct command *plan_retention(const struct control *c, uint64_t wall_ms, uint32_t node);

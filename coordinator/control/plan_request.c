@@ -72,7 +72,7 @@ static bool place(struct planner *p, struct command *cmd, const struct spec_pipe
 
 static uint32_t add_placements(struct planner *p, struct command *cmd, const struct spec *spec, const struct plan_use *uses, const struct group *group)
 {
-    uint32_t unplaced = 0, placed[LIMIT_REPLICAS_MAX];
+    uint32_t unplaced = 0, *placed = mem_zalloc_array(spec_instances(spec), sizeof *placed);       /* a stored spec may be beyond the limits */
     struct map existing = { 0 };
     plan_collect_existing(&existing, group);
     cmd->group_put.placements.items = command_items(cmd, spec_instances(spec), sizeof *cmd->group_put.placements.items);
@@ -84,6 +84,7 @@ static uint32_t add_placements(struct planner *p, struct command *cmd, const str
             unplaced += !place(p, cmd, pipeline, use, replica, plan_find_existing(&existing, pipeline, replica), placed, &placed_count);
     }
     map_free(&existing);
+    free(placed);
     return unplaced;
 }
 
@@ -97,12 +98,27 @@ struct command *plan_group_put(const struct plan_input *in, const struct spec *s
     cmd->group_put.id = command_text(cmd, text_of(group == NULL ? id : group->id));
     cmd->group_put.version = group == NULL ? 1 : group->last_version + 1;
     cmd->group_put.action = action;
+    cmd->group_put.groups_max = LIMIT_GROUPS_MAX;
     cmd->group_put.spec = normal_form(cmd, spec);
     cmd->group_put.diagnostics = command_text(cmd, text_of(diagnostics));
     add_uses(cmd, spec, uses);
     placement_init(&p.placement, in->control, in->wall_ms);
     *unplaced = add_placements(&p, cmd, spec, uses, group);
     placement_free(&p.placement);
+    return cmd;
+}
+
+/* ---- retention ---- */
+
+struct command *plan_retention(const struct control *c, uint64_t wall_ms, uint32_t node)
+{
+    struct command_retention_set ours;
+    bool is_same = true;
+#define KEPT(name, limit, first, least) ours.name = (limit), is_same = is_same && c->retention.name == (limit);
+#include "coordinator/control/retention.def"
+    if (is_same || c->format < CONTROL_FORMAT_LIMITS) return NULL;
+    struct command *cmd = command_new(COMMAND_RETENTION_SET, wall_ms, node);
+    cmd->retention_set = ours;
     return cmd;
 }
 

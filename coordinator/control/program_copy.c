@@ -122,7 +122,7 @@ bool program_views_same(struct program_view a, struct program_view b)
 
 /* ---- those that a broker session may remember ---- */
 
-void program_list_add(struct program_list *list, struct program_copy *program)
+void program_list_add(struct program_list *list, struct program_copy *program, uint32_t count_max)
 {
     bool is_known = false;
     for (uint32_t i = 0; i < list->count && !is_known; i++) is_known = program_views_same(program_view_of(&list->items[i]), program_view_of(program));
@@ -130,9 +130,9 @@ void program_list_add(struct program_list *list, struct program_copy *program)
         program_copy_free(program);
         return;
     }
-    if (list->count == LIMIT_FORMER_PROGRAMS_MAX) {
+    while (list->count >= count_max) {
         fields_free(program_copy_fields(), &list->items[1]);
-        memmove(&list->items[1], &list->items[2], (LIMIT_FORMER_PROGRAMS_MAX - 2) * sizeof list->items[0]);
+        memmove(&list->items[1], &list->items[2], (list->count - 2) * sizeof list->items[0]);
         list->count--;
     }
     list->items = mem_realloc_array(list->items, list->count + 1, sizeof *list->items);

@@ -47,8 +47,8 @@ bool program_views_same(struct program_view a, struct program_view b);
 struct program_copy *program_copy_of(struct program_view view);
 void program_copy_free(struct program_copy *program);                                /* NULL allowed */
 
-/* Oldest first, each program once. Above LIMIT_FORMER_PROGRAMS_MAX the second oldest goes: what ran before all of them is the surest. */
-void program_list_add(struct program_list *list, struct program_copy *program);          /* takes it */
+/* Oldest first, each program once. Above count_max (from 2) the second oldest goes: what ran before all of them is the surest. */
+void program_list_add(struct program_list *list, struct program_copy *program, uint32_t count_max);          /* takes it */
 void program_list_free(struct program_list *list);
 
 const struct connector_spec *connector_list_find(const struct connector_list *list, const char *name);       /* NULL: missing */

@@ -30,6 +30,13 @@ static int read_scaling(struct control *c, const struct json *line)
     return fields_read(line, scaling_policy_fields(), &c->scaling, NULL);
 }
 
+static int read_retention(struct control *c, const struct json *line)
+{
+    c->retention = (struct retention){ 0 };
+    int rc = fields_read(line, retention_fields(), &c->retention, NULL);
+    return rc == 0 && retention_is_sound(&c->retention) ? 0 : ERR_CORRUPT;
+}
+
 static int read_member(struct control *c, const struct json *line)
 {
     if (c->members_count == LIMIT_RAFT_NODES_MAX) return ERR_CORRUPT;
@@ -79,9 +86,7 @@ static int read_migration(struct control *c, const struct json *line)
 
 static int read_event(struct control *c, const struct json *line)
 {
-    if (c->history_count == LIMIT_HISTORY_EVENTS_MAX) return ERR_CORRUPT;
-    if (c->history == NULL) c->history = mem_zalloc_array(LIMIT_HISTORY_EVENTS_MAX, sizeof *c->history);
-    return fields_read(line, history_event_fields(), &c->history[c->history_count++], NULL);
+    return fields_read(line, history_event_fields(), history_append(c), NULL);
 }
 
 /* ---- groups and instances ---- */
@@ -104,9 +109,7 @@ static int read_connector_names(struct text_list *uses, uint32_t count, const st
 
 static int read_spec(struct spec **spec, struct text_list **connectors, const struct json *object)
 {
-    struct text_builder why = { 0 };
-    int rc = spec_parse(spec, json_get(object, "spec"), NULL, &why);
-    text_builder_free(&why);
+    int rc = spec_read_stored(spec, json_get(object, "spec"));
     if (rc != 0) return rc;
     *connectors = mem_zalloc_array((*spec)->pipelines.count, sizeof **connectors);
     return read_connector_names(*connectors, (*spec)->pipelines.count, json_get(object, "connectors"));
@@ -121,7 +124,8 @@ static int read_base(struct group *group, const struct json *base)
     return rc;
 }
 
-static int read_group_body(struct group *group, const struct json *line)
+/* Each instance has a line of its own: all groups together cannot have more of them than the snapshot has lines. */
+static int read_group_body(struct group *group, const struct json *line, uint32_t *lines_left)
 {
     int rc = fields_read(line, group_fields(), group, NULL);
     if (rc == 0) rc = read_spec(&group->spec, &group->connectors, line);
@@ -130,16 +134,17 @@ static int read_group_body(struct group *group, const struct json *line)
     if (group->last_version == 0) group->last_version = group->version;
     uint32_t wanted = spec_instances(group->spec);
     uint64_t count = json_u64_or(line, "instances", wanted);
-    if (count < wanted || count > 2 * LIMIT_INSTANCES_PER_GROUP_MAX) return ERR_CORRUPT;
+    if (count < wanted || count > *lines_left) return ERR_CORRUPT;
+    *lines_left -= (uint32_t)count;
     group->instances.count = (uint32_t)count;
     group->instances.items = mem_zalloc_array(group->instances.count, sizeof(struct instance *));
     return group->name == NULL ? ERR_CORRUPT : 0;
 }
 
-static int read_group(struct control *c, const struct json *line)
+static int read_group(struct control *c, const struct json *line, uint32_t *lines_left)
 {
     struct group *group = mem_zalloc(sizeof *group);
-    int rc = read_group_body(group, line);
+    int rc = read_group_body(group, line, lines_left);
     if (rc == 0 && map_get_cstr(&c->groups_by_name, group->name) != NULL) rc = ERR_CORRUPT;
     if (rc == 0) rc = put_new(&c->groups, group->id, group);
     if (rc != 0) {
@@ -267,18 +272,18 @@ static const struct {
     int (*read)(struct control *c, const struct json *line);
 } readers[] = {
     { "control", read_control },     { "scaling", read_scaling },   { "member", read_member },       { "worker", read_worker },
-    { "removed", read_removed },     { "connector", read_connector }, { "migration", read_migration }, { "group", read_group },
+    { "removed", read_removed },     { "connector", read_connector }, { "migration", read_migration },
     { "instance", read_instance },   { "lists", read_lists },       { "event", read_event },
-    { "attention", read_attention }, { "request", idempotency_restore },
+    { "attention", read_attention }, { "request", idempotency_restore }, { "retention", read_retention },
 };
 
-static int read_line(struct control *c, struct text source)
+static int read_line(struct control *c, struct text source, uint32_t *lines_left)
 {
     struct json *line;
     struct json_error why;
-    if (json_parse_bounded(&line, source, LIMIT_JSON_NODES_BATCH_MAX, &why) != 0) return ERR_CORRUPT;
+    if (json_parse_bounded(&line, source, UINT32_MAX, &why) != 0) return ERR_CORRUPT;
     const char *type = json_text_or(line, "t", "");
-    int rc = ERR_CORRUPT;
+    int rc = strcmp(type, "group") == 0 ? read_group(c, line, lines_left) : ERR_CORRUPT;
     for (size_t i = 0; i < ARRAY_COUNT(readers); i++)
         if (strcmp(readers[i].type, type) == 0) rc = readers[i].read(c, line);
     json_free(line);
@@ -337,11 +342,12 @@ static int check_end(struct text snapshot, struct text *body)
 static int read_body(struct control *c, struct text body)
 {
     struct text line;
+    uint32_t lines_left = (uint32_t)count_lines(body);
     int rc = 0;
     while (rc == 0 && body.length > 0) {
         struct text rest = body;
         if (!text_cut(rest, '\n', &line, &body)) return ERR_CORRUPT;
-        rc = read_line(c, line);
+        rc = read_line(c, line, &lines_left);
     }
     return rc == 0 ? check_whole(c) : rc;
 }

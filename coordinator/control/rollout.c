@@ -72,9 +72,9 @@ static void pin_program(struct instance *instance)
 }
 
 /* It shall run another program now. Until that has subscribed, its broker session may hold what this one subscribed to. */
-static void add_previous(struct instance *instance)
+static void add_previous(const struct control *c, struct instance *instance)
 {
-    if (instance->last_epoch > 0) program_list_add(&instance->previous, program_copy_of(instance_program(instance)));
+    if (instance->last_epoch > 0) program_list_add(&instance->previous, program_copy_of(instance_program(instance)), c->retention.former_programs);
 }
 
 /* It is about to get another program. What its worker was told stays what it is until that gets a new epoch. */
@@ -142,7 +142,7 @@ static void update(struct change *change, struct instance *instance)
     struct standby standby = standby_before_update(instance);
     if (instance->program != NULL) {
         instance->was_down |= instance->previous.count == 0 && is_in_trouble(instance);
-        add_previous(instance);
+        add_previous(change->c, instance);
     }
     fix_current_program(change, instance);
     unpin_program(instance);
@@ -179,7 +179,7 @@ static bool is_put_off(const struct instance *instance)
 void rollout_put_off(struct change *change, struct instance *instance)
 {
     if (!control_keeps_former(change->c) || instance_former(instance) == NULL) return;
-    add_previous(instance);
+    add_previous(change->c, instance);
     fix_current_program(change, instance);
     unpin_program(instance);
     instance->program = program_copy_of(program_view_of(&instance->previous.items[0]));
@@ -333,7 +333,7 @@ static void connector_changes(struct change *change, struct instance *instance, 
     pin_program(instance);
     connector_list_add(&instance->program->contents, old);
     if (instance->roll == ROLL_STARTED && !instance->has_left) {
-        add_previous(instance);
+        add_previous(change->c, instance);
         start(change, instance);
         return;
     }
@@ -456,7 +456,7 @@ static void sort_out(struct back *back)
         }
         instance->roll = instance_is_draining(instance) || must_return(back, instance, place) ? ROLL_WAITING : ROLL_NONE;
         if (instance->roll == ROLL_WAITING) {
-            add_previous(instance);
+            add_previous(back->change->c, instance);
             fix_current_program(back->change, instance);
         }
         instance->pipeline = place;

@@ -144,6 +144,7 @@ static void write_all(struct writer *writer, const struct control *c)
     fields_write(&writer->w, control_fields(), c);
     end(writer);
     write_plain(writer, "scaling", scaling_policy_fields(), &c->scaling);
+    if (memcmp(&c->retention, &retention_first, sizeof c->retention) != 0) write_plain(writer, "retention", retention_fields(), &c->retention);
     for (uint32_t i = 0; i < c->members_count; i++) write_plain(writer, "member", member_fields(), &c->members[i]);
     write_map(writer, "worker", worker_fields(), &c->workers);
     write_map(writer, "removed", removed_worker_fields(), &c->removed_workers);

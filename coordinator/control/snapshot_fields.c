@@ -26,6 +26,17 @@ const struct fields *control_fields(void)
     return &table;
 }
 
+const struct fields *retention_fields(void)
+{
+    typedef struct retention self;
+    static const struct field list[] = {
+#define KEPT(name, limit, first, least) U32_FIELD(name),
+#include "coordinator/control/retention.def"
+    };
+    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    return &table;
+}
+
 const struct fields *scaling_policy_fields(void)
 {
     typedef struct scaling_policy self;

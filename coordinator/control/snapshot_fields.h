@@ -5,6 +5,7 @@
 
 const struct fields *control_fields(void);
 const struct fields *scaling_policy_fields(void);
+const struct fields *retention_fields(void);
 const struct fields *member_fields(void);
 const struct fields *worker_fields(void);
 const struct fields *removed_worker_fields(void);

@@ -11,6 +11,7 @@
 
 struct reader {
     struct text_builder *why;
+    bool is_stored;                    /* it was accepted once, perhaps by another version: only its structure counts */
     char where[64];                    /* "", "pipelines[3].", "dead_letter." */
 };
 
@@ -24,6 +25,12 @@ static int complain(struct reader *r, int rc, const char *key, const char *what)
     else if (length > 0) text_append_format(r->why, "%.*s %s", (int)length - 1, r->where, what);      /* without its dot */
     else text_append_cstr(r->why, what);
     return rc;
+}
+
+/* Limits and rules for users stand behind this; what is asked without it is needed to work with a spec at all. */
+static bool breaks_rule(const struct reader *r, bool is_broken)
+{
+    return is_broken && !r->is_stored;
 }
 
 static void enter(struct reader *r, const char *list, uint32_t at)
@@ -71,7 +78,7 @@ static int read_replicas(struct reader *r, const struct json *object, uint32_t *
     uint64_t count;
     if (!json_is(value, JSON_NUMBER) || json_as_u64(value, &count) != 0)
         return complain(r, ERR_TYPE, "replicas", "must be an integer from 0");
-    if (count > LIMIT_REPLICAS_MAX) return complain(r, ERR_TOO_BIG, "replicas", "is over 64");
+    if (count > UINT32_MAX || breaks_rule(r, count > LIMIT_REPLICAS_MAX)) return complain(r, ERR_TOO_BIG, "replicas", "is over 64");
     *out = count == 0 ? 1 : (uint32_t)count;
     return 0;
 }
@@ -82,7 +89,7 @@ static int read_labels(struct reader *r, const struct json *object, const char *
     if (value == NULL) return 0;
     if (!json_is(value, JSON_OBJECT)) return complain(r, ERR_TYPE, key, "must be an object of texts");
     uint32_t count = json_count(value);
-    if (count > LIMIT_LABELS_MAX) return complain(r, ERR_TOO_BIG, key, "has more than 32 labels");
+    if (breaks_rule(r, count > LIMIT_LABELS_MAX)) return complain(r, ERR_TOO_BIG, key, "has more than 32 labels");
     out->items = mem_zalloc_array(count, sizeof *out->items);
     for (const struct json *item = json_first(value); item != NULL; item = json_next(item)) {
         struct text text;
@@ -97,7 +104,7 @@ static int read_labels(struct reader *r, const struct json *object, const char *
 
 static int check_pipeline_name(struct reader *r, const struct spec_pipeline *pipeline, struct map *names)
 {
-    if (!text_is_name(text_of(pipeline->name), LIMIT_NAME_BYTES_MAX))
+    if (breaks_rule(r, !text_is_name(text_of(pipeline->name), LIMIT_NAME_BYTES_MAX)))
         return complain(r, ERR_INVALID, "name", "must match [A-Za-z0-9][A-Za-z0-9_.-]{0,127}");
     if (map_put_cstr(names, pipeline->name, pipeline->name) != NULL) return complain(r, ERR_INVALID, "name", "is used twice in this group");
     return 0;
@@ -110,7 +117,7 @@ static int read_state(struct reader *r, const struct json *item, struct spec_pip
     if (!json_is(state, JSON_OBJECT)) return complain(r, ERR_TYPE, "state", "must be an object");
     if (member_of(state, "disk") == NULL) return 0;
     const char *disk = json_text_or(state, "disk", "");
-    if (strcmp(disk, "lazy") != 0 && strcmp(disk, "sync") != 0 && strcmp(disk, "off") != 0)
+    if (breaks_rule(r, strcmp(disk, "lazy") != 0 && strcmp(disk, "sync") != 0 && strcmp(disk, "off") != 0))
         return complain(r, ERR_INVALID, "state.disk", "must be lazy, sync or off");
     out->state_disk = mem_strdup(disk);
     return 0;
@@ -122,7 +129,7 @@ static int read_pipeline(struct reader *r, const struct json *item, struct spec_
     int rc = read_text(r, item, "name", true, &out->name);
     if (rc == 0) rc = check_pipeline_name(r, out, names);
     if (rc == 0) rc = read_text(r, item, "source", true, &out->source);
-    if (rc == 0 && strlen(out->source) > LIMIT_VPL_SOURCE_BYTES_MAX) rc = complain(r, ERR_TOO_BIG, "source", "is over 64 KiB");
+    if (rc == 0 && breaks_rule(r, strlen(out->source) > LIMIT_VPL_SOURCE_BYTES_MAX)) rc = complain(r, ERR_TOO_BIG, "source", "is over 64 KiB");
     if (rc == 0) rc = read_text(r, item, "worker_affinity", false, &out->worker_affinity);
     if (rc == 0) rc = read_labels(r, item, "worker_selector", &out->worker_selector);
     if (rc == 0) rc = read_replicas(r, item, &out->replicas);
@@ -136,9 +143,10 @@ static int read_pipelines(struct reader *r, const struct json *body, struct spec
     const struct json *list;
     int rc = read_list(r, body, "pipelines", true, &list);
     if (rc != 0) return rc;
-    uint32_t count = json_count(list), instances = 0;
+    uint32_t count = json_count(list);
+    uint64_t instances = 0;
     if (count == 0) return complain(r, ERR_INVALID, "pipelines", "needs at least one entry");
-    if (count > LIMIT_PIPELINES_PER_GROUP_MAX) return complain(r, ERR_TOO_BIG, "pipelines", "has more than 1000 entries");
+    if (breaks_rule(r, count > LIMIT_PIPELINES_PER_GROUP_MAX)) return complain(r, ERR_TOO_BIG, "pipelines", "has more than 1000 entries");
     spec->pipelines.items = mem_zalloc_array(count, sizeof *spec->pipelines.items);
     for (const struct json *item = json_first(list); item != NULL; item = json_next(item)) {
         enter(r, "pipelines", spec->pipelines.count);
@@ -148,7 +156,8 @@ static int read_pipelines(struct reader *r, const struct json *body, struct spec
         instances += pipeline->replicas;
     }
     leave(r);
-    return instances > LIMIT_INSTANCES_PER_GROUP_MAX ? complain(r, ERR_TOO_BIG, "pipelines", "ask for more than 10000 replicas in all") : 0;
+    bool is_too_many = instances > UINT32_MAX || breaks_rule(r, instances > LIMIT_INSTANCES_PER_GROUP_MAX);
+    return is_too_many ? complain(r, ERR_TOO_BIG, "pipelines", "ask for more than 10000 replicas in all") : 0;
 }
 
 /* ---- routes ---- */
@@ -165,12 +174,12 @@ static int read_event_types(struct reader *r, const struct json *item, struct te
     int rc = read_list(r, item, "event_types", true, &list);
     if (rc != 0) return rc;
     uint32_t count = json_count(list);
-    if (count == 0) return complain(r, ERR_INVALID, "event_types", "needs at least one entry");
+    if (breaks_rule(r, count == 0)) return complain(r, ERR_INVALID, "event_types", "needs at least one entry");
     out->items = mem_zalloc_array(count, sizeof *out->items);
     for (const struct json *type = json_first(list); type != NULL; type = json_next(type)) {
         struct text text;
         if (json_as_text(type, &text) != 0) return complain(r, ERR_TYPE, "event_types", "must be a list of texts");
-        if (!is_event_type_pattern(text)) return complain(r, ERR_INVALID, "event_types", "must be like A, A* or *");
+        if (breaks_rule(r, !is_event_type_pattern(text))) return complain(r, ERR_INVALID, "event_types", "must be like A, A* or *");
         out->items[out->count++] = mem_strndup(text.data, text.length);
     }
     return 0;
@@ -183,9 +192,9 @@ static int read_route(struct reader *r, const struct json *item, struct spec_rou
     if (rc == 0) rc = read_text(r, item, "to_pipeline", true, &out->to_pipeline);
     if (rc == 0) rc = read_event_types(r, item, &out->event_types);
     if (rc != 0) return rc;
-    if (strcmp(out->from_pipeline, "_external") != 0 && map_get_cstr(names, out->from_pipeline) == NULL)
+    if (breaks_rule(r, strcmp(out->from_pipeline, "_external") != 0 && map_get_cstr(names, out->from_pipeline) == NULL))
         return complain(r, ERR_INVALID, "from_pipeline", "names no pipeline of this group");
-    if (map_get_cstr(names, out->to_pipeline) == NULL) return complain(r, ERR_INVALID, "to_pipeline", "names no pipeline of this group");
+    if (breaks_rule(r, map_get_cstr(names, out->to_pipeline) == NULL)) return complain(r, ERR_INVALID, "to_pipeline", "names no pipeline of this group");
     return 0;
 }
 
@@ -195,7 +204,7 @@ static int read_routes(struct reader *r, const struct json *body, struct spec *s
     int rc = read_list(r, body, "routes", false, &list);
     if (rc != 0) return rc;
     uint32_t count = json_count(list);
-    if (count > LIMIT_ROUTES_PER_GROUP_MAX) return complain(r, ERR_TOO_BIG, "routes", "has more than 1000 entries");
+    if (breaks_rule(r, count > LIMIT_ROUTES_PER_GROUP_MAX)) return complain(r, ERR_TOO_BIG, "routes", "has more than 1000 entries");
     spec->routes.items = mem_zalloc_array(count, sizeof *spec->routes.items);
     for (const struct json *item = json_first(list); item != NULL; item = json_next(item)) {
         enter(r, "routes", spec->routes.count);
@@ -217,8 +226,8 @@ static int read_dead_letter(struct reader *r, const struct json *body, struct sp
     int rc = read_text(r, value, "connector", true, &spec->dead_letter_connector);
     if (rc == 0) rc = read_text(r, value, "topic", true, &spec->dead_letter_topic);
     if (rc != 0) return rc;
-    if (spec->dead_letter_connector[0] == '\0') return complain(r, ERR_INVALID, "connector", "is empty");
-    if (spec->dead_letter_topic[0] == '\0' || strpbrk(spec->dead_letter_topic, "+#") != NULL)
+    if (breaks_rule(r, spec->dead_letter_connector[0] == '\0')) return complain(r, ERR_INVALID, "connector", "is empty");
+    if (breaks_rule(r, spec->dead_letter_topic[0] == '\0' || strpbrk(spec->dead_letter_topic, "+#") != NULL))
         return complain(r, ERR_INVALID, "topic", "must be a topic without wildcards");
     leave(r);
     return 0;
@@ -241,9 +250,9 @@ static int read_name(struct reader *r, const struct json *body, const char *path
     if (spec->name == NULL) spec->name = mem_strdup(path_name);
     if (path_name != NULL && strcmp(spec->name, path_name) != 0)
         return complain(r, ERR_INVALID, "name", "differs from the name in the path");
-    if (!text_is_name(text_of(spec->name), LIMIT_NAME_BYTES_MAX))
+    if (breaks_rule(r, !text_is_name(text_of(spec->name), LIMIT_NAME_BYTES_MAX)))
         return complain(r, ERR_INVALID, "name", "must match [A-Za-z0-9][A-Za-z0-9_.-]{0,127}");
-    if (is_uuid_form(spec->name)) return complain(r, ERR_INVALID, "name", "must not have the form of a UUID");
+    if (breaks_rule(r, is_uuid_form(spec->name))) return complain(r, ERR_INVALID, "name", "must not have the form of a UUID");
     return 0;
 }
 
@@ -257,16 +266,26 @@ static int read_body(struct reader *r, const struct json *body, const char *path
     return rc;
 }
 
-int spec_parse(struct spec **out, const struct json *body, const char *path_name, struct text_builder *why)
+static int read_spec(struct reader *r, struct spec **out, const struct json *body, const char *path_name)
 {
-    struct reader r = { .why = why };
     struct spec *spec = mem_zalloc(sizeof *spec);
     struct map names = { 0 };
-    int rc = read_body(&r, body, path_name, spec, &names);
+    int rc = read_body(r, body, path_name, spec, &names);
     map_free(&names);
     if (rc != 0) spec_free(spec);
     else *out = spec;
     return rc;
+}
+
+int spec_parse(struct spec **out, const struct json *body, const char *path_name, struct text_builder *why)
+{
+    return read_spec(&(struct reader){ .why = why }, out, body, path_name);
+}
+
+int spec_read_stored(struct spec **out, const struct json *body)
+{
+    OWNED(text_builder) why = { 0 };
+    return read_spec(&(struct reader){ .why = &why, .is_stored = true }, out, body, NULL);
 }
 
 static int check_state_fields(const struct json *pipelines, struct text_builder *why)
@@ -295,12 +314,9 @@ int spec_check_fields(const struct json *body, struct text_builder *why)
 struct spec *spec_of_normal_form(struct text normal)
 {
     struct json *root = NULL;
-    struct json_error error;
-    struct text_builder why = { 0 };
     struct spec *spec = NULL;
-    INVARIANT(json_parse(&root, normal, &error) == 0);
-    INVARIANT(spec_parse(&spec, root, NULL, &why) == 0);
-    text_builder_free(&why);
+    INVARIANT(json_parse_written(&root, normal) == 0);
+    INVARIANT(spec_read_stored(&spec, root) == 0);
     json_free(root);
     return spec;
 }

@@ -48,6 +48,8 @@ struct spec {                          /* owned; spec_free */
  * ERR_INVALID  well-typed but wrong in content (422 invalid_spec)
  * ERR_TOO_BIG  over a limit of section 1.4 (422 invalid_spec) */
 MUST_CHECK int spec_parse(struct spec **out, const struct json *body, const char *path_name, struct text_builder *why);
+/* Of a command or a snapshot: without limits and rules, which may have been others when it was accepted. Fails only for what is no spec at all. */
+MUST_CHECK int spec_read_stored(struct spec **out, const struct json *body);
 /* ERR_INVALID with a sentence: a field that no specification has. For what people send, not for what is stored. */
 MUST_CHECK int spec_check_fields(const struct json *body, struct text_builder *why);
 /* The normal form, one JSON object: every field, defaults included, labels sorted. */

@@ -22,9 +22,22 @@
 
 const struct names run_state_names = { run_state_words, RUN_STATES_COUNT };
 
+const struct retention retention_first = {
+#define KEPT(name, limit, first, least) .name = (first),
+#include "coordinator/control/retention.def"
+};
+
+bool retention_is_sound(const struct retention *retention)
+{
+#define KEPT(name, limit, first, least) if ((int64_t)retention->name - (least) < 0) return false;
+#include "coordinator/control/retention.def"
+    return true;
+}
+
 struct control *control_new(void)
 {
     struct control *c = mem_zalloc(sizeof *c);
+    c->retention = retention_first;
     list_init(&c->attention);
     list_init(&c->standbys_wanted);
     list_init(&c->requests_by_age);
@@ -42,7 +55,7 @@ void control_free(struct control *c)
     MAP_EACH(entry, &c->migrations) migration_free(entry->value);
     MAP_EACH(entry, &c->removed_workers) removed_worker_free(entry->value);
     for (uint32_t i = 0; i < c->history_count; i++)
-        fields_free(history_event_fields(), &c->history[(c->history_first + i) % LIMIT_HISTORY_EVENTS_MAX]);
+        fields_free(history_event_fields(), &c->history[(c->history_first + i) % c->history_capacity]);
     struct map *maps[] = {&c->workers, &c->connectors, &c->groups, &c->groups_by_name, &c->instances, &c->migrations, &c->removed_workers};
     for (size_t i = 0; i < ARRAY_COUNT(maps); i++) map_free(maps[i]);
     idempotency_free(c);
@@ -110,7 +123,7 @@ const struct removed_worker *control_removed_worker(const struct control *c, con
 
 const struct history_event *control_history(const struct control *c, uint32_t at)
 {
-    return at < c->history_count ? &c->history[(c->history_first + at) % LIMIT_HISTORY_EVENTS_MAX] : NULL;
+    return at < c->history_count ? &c->history[(c->history_first + at) % c->history_capacity] : NULL;
 }
 
 /* ---- workers ---- */

@@ -228,7 +228,7 @@ struct group {
     struct text_list *connectors;      /* per pipeline of spec: cluster connectors its program uses */
     uint32_t version;                  /* of spec */
     uint32_t last_version;             /* ever used: that of a rollout that was taken back stays used */
-    struct { struct group_version *items; uint32_t count; } versions;       /* oldest first, at most LIMIT_VERSIONS_PER_GROUP_MAX */
+    struct { struct group_version *items; uint32_t count; } versions;       /* oldest first, at most retention.versions */
     struct rollout rollout;
     struct rollout_base *base;         /* while it rolls; else NULL */
     char *diagnostics;                 /* text of a JSON array; NULL: none */
@@ -281,6 +281,7 @@ struct history_event {
 #define CONTROL_FORMAT_AFFINITY 7u     /* an update takes a pipeline to the worker that it newly names */
 #define CONTROL_FORMAT_FENCE 7u        /* a standby that is given a pipeline may say that it is stale */
 #define CONTROL_FORMAT_DISK 7u         /* a pipeline says what is written to the disk */
+#define CONTROL_FORMAT_LIMITS 7u       /* limits come with the commands */
 #define CONTROL_FORMAT_LOSS 7u         /* the events of a loss say how long it took */
 
 struct member {
@@ -300,6 +301,13 @@ struct scaling_policy {
     uint32_t cooldown_s;
     char *webhook_url;                 /* NULL: none */
 };
+
+struct retention {
+#define KEPT(name, limit, first, least) uint32_t name;
+#include "coordinator/control/retention.def"
+};
+extern const struct retention retention_first;
+bool retention_is_sound(const struct retention *retention);
 
 /* Equal commands must give equal states: the last mark at which they are hashed (coordinator/node_state_check.c). Not part of the state. */
 struct state_check {
@@ -328,7 +336,9 @@ struct control {
     uint32_t members_count;
     uint32_t members_removed;          /* bit n: number n, until it is added again */
     struct scaling_policy scaling;
+    struct retention retention;
     struct history_event *history;     /* a ring, oldest at history_first */
+    uint32_t history_capacity;
     uint32_t history_first;
     uint32_t history_count;
     struct map requests;               /* actor and key -> struct idempotency_record (idempotency.h) */

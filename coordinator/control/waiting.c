@@ -60,8 +60,8 @@ void waiting_blame(struct change *change, const struct instance *instance, struc
 {
     if (waiting->connector == NULL) return;
     struct unreached *known = find(worker, instance, waiting->connector);
-    if (known == NULL && worker->unreached.count == LIMIT_UNREACHED_MAX) known = worker->unreached.items;
     if (known != NULL) forget(worker, known);
+    while (worker->unreached.count >= change->c->retention.unreached) forget(worker, worker->unreached.items);
     struct text_builder declared_by = { 0 };
     if (!instance_uses(instance, waiting->connector)) text_append_format(&declared_by, "%s/%s", instance->group->name, instance_spec(instance)->name);
     worker->unreached.items = mem_realloc_array(worker->unreached.items, worker->unreached.count + 1, sizeof *worker->unreached.items);

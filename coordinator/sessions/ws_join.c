@@ -77,5 +77,6 @@ struct command *join_command(const struct wire_identity *identity, const struct 
     joined->coordinator = join->node;
     joined->transport = join->transport;
     joined->session = join->session;
+    joined->workers_max = LIMIT_WORKERS_MAX;
     return command;
 }

@@ -139,6 +139,14 @@ def check_calls(path, code):
             find(path, code.count("\n", 0, match.start()) + 1, f"{match.group(1)}() is banned here")
 
 
+def check_limits_in_apply(path, code):
+    """Members of other versions have other limits, and must come to the same state."""
+    if folder_of(path) != "coordinator/control" or re.search(r"/(plan\w*|spec|connector_spec)\.c$", path):
+        return
+    for match in re.finditer(r"\bLIMIT_(?!RAFT_NODES_MAX)\w+|spec_parse\((?!struct)", code):
+        find(path, code.count("\n", 0, match.start()) + 1, f"{match.group()} in apply or restore: judge before the proposal, or carry the limit in the command")
+
+
 def check_functions(path, code):
     """A function body starts with '{' in column 1 (house style) and ends with '}' in column 1."""
     lines = code.split("\n")
@@ -270,6 +278,7 @@ def main():
         check_text(path, text, lines)
         if path.endswith((".c", ".h")):
             check_calls(path, code)
+            check_limits_in_apply(path, code)
             check_functions(path, code)
             check_names(path, code)
             check_globals(path, code)

@@ -138,7 +138,8 @@ TEST(old_bodies_make_room_for_new_ones_but_their_keys_stay)
     cmd->request_kept.key = command_text(cmd, TEXT("big"));
     cmd->request_kept.body = command_items(cmd, LIMIT_IDEMPOTENCY_BODY_BYTES_MAX + 2, 1);
     memset(cmd->request_kept.body, 'y', LIMIT_IDEMPOTENCY_BODY_BYTES_MAX + 1);
-    CHECK_INT(world_apply(&w, cmd), ERR_INVALID);
+    CHECK_INT(world_apply(&w, cmd), 0);              /* its proposer had another limit */
+    CHECK(w.control->requests_bytes <= LIMIT_IDEMPOTENCY_BYTES_MAX);
     free(body);
     world_free(&w);
 }

@@ -235,6 +235,9 @@ TEST(snapshots_that_contradict_themselves_are_refused)
         "\"connectors\":[[]]}\n",
         "{\"t\":\"instance\",\"pipeline_id\":\"x\",\"group\":\"1\",\"at\":0}\n",
         "{\"t\":\"lists\",\"worker\":\"w\"}\n",
+        "{\"t\":\"retention\"}\n",
+        "{\"t\":\"group\",\"id\":\"1\",\"name\":\"g\",\"spec\":{\"name\":\"g\",\"pipelines\":[{\"name\":\"p\",\"source\":\"\","
+        "\"replicas\":4000000000}]},\"connectors\":[[]]}\n",
     };
     struct world w;
     some_state(&w);

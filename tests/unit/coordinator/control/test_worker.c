@@ -40,15 +40,14 @@ TEST(a_worker_without_address_is_registering_until_one_comes)
     world_free(&w);
 }
 
-TEST(a_join_with_a_bad_id_or_without_session_is_refused)
+TEST(a_join_without_id_or_session_is_refused)
 {
     struct world w;
     world_init(&w);
-    CHECK_INT(world_apply(&w, minimal_join(&w, "no blanks", 1, 9)), ERR_INVALID);
     CHECK_INT(world_apply(&w, minimal_join(&w, "", 1, 9)), ERR_INVALID);
     CHECK_INT(world_apply(&w, minimal_join(&w, "w1", 1, 0)), ERR_INVALID);
     CHECK_INT(w.control->workers.count, 0);
-    CHECK_INT(w.control->applied_index, 3);
+    CHECK_INT(w.control->applied_index, 2);
     world_free(&w);
 }
 

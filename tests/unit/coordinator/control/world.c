@@ -144,6 +144,7 @@ int world_join_with(struct world *w, const char *id, uint64_t incarnation, uint3
         .coordinator = 1,
         .transport = TRANSPORT_WS,
         .session = ++w->session,
+        .workers_max = LIMIT_WORKERS_MAX,
         .state_disk = w->has_disks ? STATE_DISK_KEPT : STATE_DISK_NONE,
     };
     if (label != NULL) {
@@ -204,6 +205,7 @@ int world_connector(struct world *w, const char *name, const char *host)
     put->name = command_text(cmd, text_of(name));
     put->connector_type = command_text(cmd, TEXT("mqtt"));
     put->may_exist = control_connector(w->control, name) != NULL;
+    put->connectors_max = LIMIT_CONNECTORS_MAX;
     put->params.items = command_items(cmd, 1, sizeof *put->params.items);
     put->params.items[put->params.count++] =
         (struct command_label){.key = command_text(cmd, TEXT("host")), .value = command_text(cmd, text_of(host))};
