@@ -4,7 +4,7 @@ import { homes, state, watch, WORDS } from './store.js';
 import { get, send } from './api.js';
 import { changes, details, effect, isTouched, rest, told } from './changes.js';
 
-const RETRY_MS = 1000, FIRST = 60;                          // of more pipelines the others are shown on request
+const RETRY_MS = 1000, FIRST = 30;                          // of more pipelines the others are shown on request
 const MARK = { active: 'run', rolled_back: 'fail' };
 
 export const title = ([group]) => group;
@@ -30,7 +30,7 @@ export function mount(root, [group]) {
     const list = changes(a, b);
     return list.length ? some(list, c => html`<section class="pad"><h3>${told(c)}</h3>${details(c)}</section>`) : html`<p class="empty pad">No difference.</p>`;
   };
-  const update = () => {
+  const updateHead = () => {                                // each second
     const mine = state.pipelines.filter(p => p.group === group), off = mine.filter(p => p.state !== 'run').length;
     render($('#head'), html`<div class="titled"><h1>${group}</h1><span class="state">${history ? html`${icon(off ? 'wait' : 'run')}
       version ${history.current}, ${mine.length - off} of ${mine.length} run` : ''}</span></div>
@@ -38,6 +38,9 @@ export function mount(root, [group]) {
       ${outcome ? html`<p class="${outcome.bad ? 'reason' : 'why'}" role="status">${icon(outcome.bad ? 'fail' : 'run')} ${outcome.text}</p>` : ''}`);
     render($('#versions'), html`<header><h2>Versions</h2></header>${history ? html`<ol class="picks">${history.versions.map(version)}</ol>`
       : html`<p class="empty pad">${problem || 'Reading …'}</p>`}`);
+  };
+  const update = () => {
+    updateHead();
     render($('#difference'), !to ? html`` : html`<header><h2>Difference</h2>${choice('from', 'From', [...names(), 0])} to ${choice('to', 'To', names())}
       <span class="end">${to === history.current ? '' : html`<button type="button" class="button" id="back">Go back to version ${to} …</button>`}</span></header>${difference()}`);
     for (const [id, n] of [['#from', from], ['#to', to]]) if ($(id)) $(id).value = n;      // a choice by hand outlives the markup
@@ -109,7 +112,7 @@ export function mount(root, [group]) {
   const stop = watch(() => {
     const isNews = state.events.slice(seen).some(e => /^group_/.test(e.kind));
     seen = state.events.length;
-    if (isNews) load(); else update();
+    if (isNews) load(); else updateHead();
   });
   load();
   return () => { isLeft = true; stop(); clearTimeout(again); root.onclick = root.onchange = null; };

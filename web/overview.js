@@ -6,6 +6,7 @@ import { board } from './board.js';
 
 const NEWS_MS = 120000;                                     // how long a loss is told in the headline
 const LOSS_MS = 3600000;                                    // and that something is lost which nobody can count
+const TILES_AT_ONCE = 400;                                  // with the sentences; more have a frame of their own
 const isOff = p => p.state !== 'run' && p.state !== 'move';
 
 // ---- the answer in two sentences: [tone, headline, explanation] ----
@@ -68,7 +69,7 @@ function attention(s) {
   const causes = new Map();
   for (const p of s.pipelines.filter(isOff)) {
     const cause = p.error || 'no reason known yet';
-    causes.set(cause, [...(causes.get(cause) || []), p]);
+    if (causes.has(cause)) causes.get(cause).push(p); else causes.set(cause, [p]);
   }
   const rows = [...[...causes].map(trouble), ...s.members.filter(m => m.status !== 'HEALTHY').map(m => absent(m, s.tolerated))];
   return rows.length ? html`<ul class="attention" aria-label="Needs attention">${rows.slice(0, 5)}</ul>` : '';
@@ -100,7 +101,7 @@ function phases(n, chosen, done) {
 
 function failover(story) {
   const n = story.moves.length, done = story.moves.filter(m => m.end).map(m => m.after).sort((a, b) => a - b), late = story.moves.filter(m => !m.end);
-  const chosen = Math.min(...story.moves.map(m => new Date(m.start) - new Date(story.at))), span = Math.max(1, done.at(-1) || 0);
+  const chosen = new Date(story.moves[0].start) - new Date(story.at), span = Math.max(1, done.at(-1) || 0);
   const who = n === 1 ? story.moves[0].path : done.length === n ? `all ${count(n)} pipelines` : `${count(done.length)} of ${count(n)} pipelines`;
   const bar = ([label, from, to]) => html`<li data-key="${label}"><span>${label}</span>
     <i css="--a:${Math.min(98, 100 * from / span)}%;--b:${Math.max(1.5, 100 * (to - from) / span)}%"></i><b>${to}<small> ms</small></b></li>`;
@@ -153,16 +154,22 @@ export function mount(root) {
     <div><section id="workers" aria-labelledby="hw"><h2 id="hw">Workers <span class="legend" id="legend"></span></h2><div id="board" data-own></div></section>
       <section id="now"></section></div><aside id="side"></aside></div>`);
   const place = board($('#board'));
-  const update = () => {
+  const write = () => {
     const list = stories(state.events);
     render($('#top'), top(state));
     $('#workers').hidden = !state.workers.length;
     render($('#side'), side(state, list));
     render($('#now'), html`<h2>Just now <a href="#/events">All events</a></h2><ol class="brief">${list.slice(0, 6).map(news)}</ol>`);
+  };
+  let due = 0;
+  const draw = () => {
+    due = 0;
     place(state);
     const { classList } = $('#board');
     $('#legend').textContent = classList.contains('many') ? 'only what does not run is drawn' : classList.contains('dense') ? 'a square is a pipeline; the darker, the more inputs a second' : '';
   };
-  update();
-  return watch(update);
+  write();
+  draw();
+  const stop = watch(() => { write(); if (state.pipelines.length > TILES_AT_ONCE) due ||= requestAnimationFrame(draw); else draw(); });
+  return () => { stop(); cancelAnimationFrame(due); };
 }

@@ -67,7 +67,7 @@ def test_who_comes_after_a_large_loss_reads_the_whole_story(page):
         page.wait_text("until all 310 pipelines ran again", "#side")
         assert "looks for a worker" not in page.text("#now")
         page.run("location.hash = '#/g/filters'")
-        page.wait_text("and 250 more", "#difference")
+        page.wait_text("and 280 more", "#difference")
         assert page.run("document.querySelector('[data-all]').click(); document.querySelectorAll('.facts a, #difference h3').length") == 620
 
 
