@@ -4,6 +4,7 @@
 
 #define FREE_BYTES_MIN (1u << 20)        /* the windows of some thousand devices end together, and begin again */
 #define FREE_PART 4u                     /* of what is in use */
+#define SPARE_TIMES_MAX 2u               /* the most that was in use: rows grow through several sizes, but keys may never have the same again */
 #define FALLEN_BYTES_MIN (8u << 20)
 #define FALLING_BYTES_MIN (32u << 10)    /* so few pieces hold few pages */
 
@@ -37,8 +38,8 @@ __attribute__((noinline)) static void *ask_system(struct pool *pool, size_t size
 {
     size_t again = size_bytes < pool->given_bytes ? size_bytes : pool->given_bytes;
     pool->given_bytes -= again;
-    pool->spare_bytes += again;
-    pool->least_free_bytes = 0;
+    if (pool->spare_bytes < SPARE_TIMES_MAX * pool->most_bytes) pool->spare_bytes += again;
+    pool->least_free_bytes -= size_bytes < pool->least_free_bytes ? size_bytes : pool->least_free_bytes;      /* as if one of those had fitted */
     return mem_alloc(size_bytes);
 }
 void *pool_alloc(struct pool *pool, size_t size_bytes)

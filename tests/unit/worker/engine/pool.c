@@ -25,3 +25,37 @@ TEST(sizes_that_nobody_wants_any_more_make_room_for_those_that_come_and_go)
     pool_free(&pool, piece, 100);
     pool_close(&pool);
 }
+
+#define BURST_BYTES (4u << 20)
+
+static void come_and_go(struct pool *pool, size_t size)
+{
+    static void *pieces[BURST_BYTES / 64];
+    size_t count = BURST_BYTES / pool_room(size);
+    for (size_t i = 0; i < count; i++) pieces[i] = pool_alloc(pool, size);
+    for (size_t i = 0; i < count; i++) pool_free(pool, pieces[i], size);
+}
+
+TEST(bursts_of_ever_other_sizes_do_not_pile_up_spare_memory)
+{
+    struct pool pool = { 0 };
+    for (size_t size = 64; size < 1024; size += 16) come_and_go(&pool, size);
+    CHECK(pool.free_bytes <= 3 * BURST_BYTES);
+    pool_close(&pool);
+}
+
+TEST(spare_memory_goes_back_while_a_state_of_other_sizes_grows_slowly)
+{
+    struct pool pool = { 0 };
+    void *pieces[2];
+    come_and_go(&pool, 64);
+    come_and_go(&pool, 64);
+    CHECK(pool_has_spare(&pool));
+    for (size_t i = 0; i < 2; i++) {
+        pieces[i] = pool_alloc(&pool, 100);
+        pool_review(&pool);
+    }
+    CHECK_INT(pool.free_bytes, 0);
+    for (size_t i = 0; i < 2; i++) pool_free(&pool, pieces[i], 100);
+    pool_close(&pool);
+}
