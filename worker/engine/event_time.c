@@ -90,12 +90,13 @@ static bool waiting_check(struct pipeline *p, const struct stage *stage, struct 
 }
 static void waiting_due(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
-    uint64_t route = (uint64_t)cell->head[WAITING_ROUTE].integer;
+    uint64_t way = (uint64_t)cell->head[WAITING_ROUTE].integer;
     struct text topic = value_text(held_get(&cell->head[WAITING_TOPIC], &p->vm.work));
     struct arrival arrival = arrival_of(p, cell);
     bool is_value = p->rest.is_value;
-    p->rest.is_value = route & 1;
-    input_run_again(p, routes_route_of_source(p, route >> 1), topic, &arrival, due_ms);
+    uint32_t route = routes_route_of_source(p, way >> 1, topic);
+    p->rest.is_value = way & 1;
+    if (route != PIPELINE_NO_ROUTE) input_run_again(p, route, topic, &arrival, due_ms);
     p->rest.is_value = is_value;
     store_remove(&stage->store, cell);
 }

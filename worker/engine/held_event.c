@@ -81,7 +81,7 @@ static bool read_scanned(struct pipeline *p, const struct held *values, struct e
 {
     struct work *work = &p->vm.work;
     struct scan_value *found = work_alloc_structure(work, (scan_keys_count(p->keys) + 1) * sizeof *found);
-    struct value *cache = work_alloc_structure(work, (p->program->paths_count + 1) * sizeof *cache);
+    struct value *cache = work_alloc_structure(work, stream_cache_bytes(p->program));
     struct value text = held_get(&values[HELD_EVENT_TEXT], work);
     if (found == NULL || cache == NULL) return false;
     for (uint32_t i = 0; i < p->program->paths_count; i++) cache[i].kind = VALUE_UNSET;

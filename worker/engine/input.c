@@ -6,9 +6,13 @@ const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = { "malforme
                                                                       "too_large", "no_time", "time_ahead" };
 
 /* ---- sources ---- */
-static void begin_input(struct pipeline *p, uint64_t now_ms, struct pipeline_result *result)
+static inline void catch_up(struct pipeline *p, uint64_t now_ms)
 {
     if ((int64_t)now_ms >= p->due_ms) pipeline_advance(p, now_ms);
+}
+
+static inline void begin_input(struct pipeline *p, uint64_t now_ms, struct pipeline_result *result)
+{
     if (p->event_time == NULL && (int64_t)now_ms > p->vm.now_ms) p->vm.now_ms = (int64_t)now_ms;
     work_begin(&p->vm.work);
     p->outputs = 0;
@@ -464,6 +468,7 @@ void pipeline_input(struct pipeline *p, uint32_t route, struct text topic, struc
                     struct pipeline_result *result)
 {
     struct text source = text_slice((const char *)payload.data, payload.length);
+    catch_up(p, now_ms);
     begin_input(p, now_ms, result);
     if (route == PIPELINE_INJECTED) topic = text_slice(NULL, 0);
     if (input_match(p, route, topic)) {
@@ -476,6 +481,7 @@ void pipeline_input(struct pipeline *p, uint32_t route, struct text topic, struc
 void pipeline_next(struct pipeline *p, struct pipeline_result *result)
 {
     uint64_t output_bytes_left = p->vm.work.output_bytes_left;              /* of the message */
+    if (p->event_time == NULL) catch_up(p, p->counters.last_event_ms);      /* else events that wait would run, and leave it their topic */
     begin_input(p, p->counters.last_event_ms, result);
     p->vm.work.output_bytes_left = output_bytes_left;
     if (p->rest.elements_count > 0) {
@@ -494,6 +500,7 @@ void pipeline_set_replicas(struct pipeline *p, uint32_t replicas)
 
 void pipeline_inject(struct pipeline *p, struct text event_type, struct bytes fields, uint64_t now_ms, struct pipeline_result *result)
 {
+    catch_up(p, now_ms);
     begin_input(p, now_ms, result);
     struct arrival arrival = { .source = fields.length == 0 ? TEXT("{}") : text_slice((const char *)fields.data, fields.length), .type = event_type };
     arrival.payload = arrival.source;

@@ -407,6 +407,7 @@ __attribute__((noinline)) static void finish_runs(struct pipeline *p, struct sta
 {
     const struct match *m = stage->own;
     struct key key = { 0 };
+    struct work_mark mark = work_mark(&p->vm.work);
     uint64_t bytes = 0;
     if (stage->op->code.count > 0) key = cell_key(&stage->store, cell);
     for (uint32_t i = first; i < end; i++) {
@@ -417,6 +418,7 @@ __attribute__((noinline)) static void finish_runs(struct pipeline *p, struct sta
         else stage->store.evicted++;
         if (m->keeps_loops) bytes += loop_bytes(m, row);
         run->is_matched = false;
+        work_tidy(&p->vm.work, mark);
     }
     cell_filter(&stage->store, cell, first, end, is_run_over);
 }

@@ -157,7 +157,7 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
     p->vm.self = p;
     p->predicates = predicate_set_create(&p->vm);
     create_keys(p);
-    p->cache = mem_zalloc_array(program->paths_count + PIPELINE_CACHE_STEP, sizeof *p->cache);
+    p->cache = mem_zalloc(stream_cache_bytes(program));
     routes_open(p);
     open_stages(p);
     state_open(p);

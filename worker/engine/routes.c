@@ -5,10 +5,11 @@
 #include "worker/engine/streams.h"
 
 /* ---- sources, and who takes what comes through them ---- */
-/* 63 bits, and neither 0 nor 1. */
+#define SOURCE_ID_BIT UINT64_C(2)        /* is set in each: so it is neither 0 nor 1, nor a narrow_id */
+/* 63 bits. */
 static uint64_t source_id(const struct program *program, const struct program_from *from)
 {
-    return (text_hash(text_hash(text_hash(BYTES_HASH_SEED, program->connectors[from->connector].name), from->topic), from->share) | 2) & INT64_MAX;
+    return (text_hash(text_hash(text_hash(BYTES_HASH_SEED, program->connectors[from->connector].name), from->topic), from->share) | SOURCE_ID_BIT) & INT64_MAX;
 }
 
 /* Both are marked and take events whenever one is. */
@@ -206,16 +207,40 @@ void routes_open(struct pipeline *p)
 }
 
 /* ---- the sources of a message ---- */
+/* Where another connector has the same topic, that alone does not tell who wants a message: then its name begins with that of its connector. */
+#define CONNECTOR_SHIFT 32
+static uint64_t narrow_id(const struct pipeline *p, const struct source *source)
+{
+    uint64_t connector = text_hash(BYTES_HASH_SEED, p->program->connectors[source->from->connector].name) >> (CONNECTOR_SHIFT + 1) | 1;
+    return connector << CONNECTOR_SHIFT | (uint32_t)(source->id & ~SOURCE_ID_BIT);
+}
+static bool is_topic_shared(const struct pipeline *p, uint32_t connector)
+{
+    for (const struct source *other = p->sources, *end = other + p->sources_count; other < end; other++)
+        if (other->from->connector != connector && !other->is_matched && topic_matches(other->from->topic, text_builder_view(&p->matched_topic))) return true;
+    return false;
+}
 uint64_t routes_source_of_route(const struct pipeline *p)
 {
     if (p->matched_route == PIPELINE_INJECTED) return 0;
-    for (uint32_t i = 0; i < p->sources_count; i++)
-        if (p->sources[i].is_matched && p->sources[i].route == p->matched_route) return p->sources[i].id;
+    for (const struct source *source = p->sources, *end = source + p->sources_count; source < end; source++)
+        if (source->is_matched && source->route == p->matched_route) return is_topic_shared(p, source->from->connector) ? narrow_id(p, source) : source->id;
     return 1;
 }
-uint32_t routes_route_of_source(const struct pipeline *p, uint64_t id)
+static uint32_t route_of_narrow(const struct pipeline *p, uint64_t id, struct text topic)
+{
+    uint32_t route = PIPELINE_NO_ROUTE;
+    for (const struct source *source = p->sources, *end = source + p->sources_count; source < end; source++) {
+        uint64_t own = narrow_id(p, source);
+        if (own == id) return source->route;
+        if (own >> CONNECTOR_SHIFT == id >> CONNECTOR_SHIFT && topic_matches(source->from->topic, topic)) route = source->route;
+    }
+    return route;
+}
+uint32_t routes_route_of_source(const struct pipeline *p, uint64_t id, struct text topic)
 {
     if (id == 0) return PIPELINE_INJECTED;
+    if (id > 1 && (id & SOURCE_ID_BIT) == 0) return route_of_narrow(p, id, topic);
     for (uint32_t i = 0; i < p->sources_count; i++)
         if (p->sources[i].id == id) return p->sources[i].route;
     return PIPELINE_UNKNOWN_ROUTE;

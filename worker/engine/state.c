@@ -181,8 +181,19 @@ static bool is_missed(const struct pipeline *p, uint32_t stream, struct text nam
     return false;
 }
 
-static int read_sections(struct pipeline *p, struct bytes in, struct text_builder *forgotten)
+static uint32_t keepers_of(const struct pipeline *p, struct text stream)
 {
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < p->keepers_count; i++)
+        count += p->keepers[i]->stream != WORK_NOBODY && text_equal(p->program->streams[p->keepers[i]->stream].name, stream);
+    return count;
+}
+
+/* *is_all_new: no operator is left that went by the clock of the state. */
+static int read_sections(struct pipeline *p, struct bytes in, struct text_builder *forgotten, bool *is_all_new)
+{
+    uint32_t unchanged = p->keepers_count - (p->event_time != NULL);           /* as far as is known */
+    bool is_other = false;
     uint32_t last = PROGRAM_NONE - 1;                       /* each stream is named once, if it is still there */
     uint64_t shares_id = BYTES_HASH_SEED;                   /* of a pipeline without `partition_key` */
     while (in.length > 0) {
@@ -198,12 +209,15 @@ static int read_sections(struct pipeline *p, struct bytes in, struct text_builde
         struct text name = text_slice((const char *)name_bytes.data, name_bytes.length);
         int rc = read_stage(p, section.id, content, &is_known);
         if (rc != 0) return rc;
+        is_other |= !is_known;
         if (!is_known && section.stream != last && is_missed(p, section.stream, name)) {
             const char *why = shares_id == p->shares_id ? "the update changed " : "the update changed how replicas share events out: ";
             text_append_format(forgotten, "%s%.*s", forgotten->length == 0 ? why : ", ", TEXT_ARGS(name));
             last = section.stream;
+            unchanged -= keepers_of(p, name);
         }
     }
+    *is_all_new = is_other && unchanged == 0 && !pipeline_has_state(p);
     return 0;
 }
 
@@ -226,8 +240,9 @@ int pipeline_read_state(struct pipeline *p, struct bytes state, struct text_buil
     int64_t now_ms = p->vm.now_ms;
     p->due_ms = INT64_MIN;               /* the clock looks when it goes on */
     p->vm.now_ms = (int64_t)head[1];
-    int rc = read_sections(p, state, forgotten);
-    if (rc != 0) {
+    bool is_all_new = false;
+    int rc = read_sections(p, state, forgotten, &is_all_new);
+    if (rc != 0 || is_all_new) {         /* that clock may be of another kind, or far ahead */
         forget_all(p);
         p->vm.now_ms = now_ms;
         return rc;

@@ -326,19 +326,21 @@ void stage_pass(struct pipeline *p, struct stage *stage, struct key key, const s
     work->floor = floor;
 }
 
-void stage_settle(struct pipeline *p, struct stage *stage)
-{
-    struct cell *cell;
-    int64_t due_ms;
-    while ((due_ms = store_due_ms(&stage->store)) <= p->vm.now_ms && (cell = store_take_due(&stage->store, p->vm.now_ms)) != NULL)
-        stage->class->due(p, stage, cell, due_ms);
-}
-
-__attribute__((noinline)) static void settle_before(struct pipeline *p, struct stage *stage)       /* an event, which stays what it is */
+/* What is due at the stage fires before an event reaches it: that stays what it is, and lends nothing to the timers. */
+__attribute__((noinline)) static void settle_before(struct pipeline *p, struct stage *stage)
 {
     struct key key = p->key;
     uint32_t input = p->input;
-    stage_settle(p, stage);
+    const struct text_builder *topic = p->vm.topic;
+    struct work_mark mark = work_mark(&p->vm.work);
+    struct cell *cell;
+    int64_t due_ms;
+    p->vm.topic = &turn_no_topic;
+    while ((due_ms = store_due_ms(&stage->store)) <= p->vm.now_ms && (cell = store_take_due(&stage->store, p->vm.now_ms)) != NULL) {
+        stage->class->due(p, stage, cell, due_ms);
+        work_tidy(&p->vm.work, mark);
+    }
+    p->vm.topic = topic;
     p->key = key;
     p->input = input;
 }

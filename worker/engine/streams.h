@@ -191,10 +191,12 @@ void routes_close(struct pipeline *p);
 /* From now on the sources through which the message came are marked, and what it is if it does not say its type. */
 void routes_mark_sources(struct pipeline *p, uint32_t route, struct text topic);
 
-/* A name for the way by which the current message came, and back: in a program whose sources are others it goes to who wants its topic. */
+/* A name for the way by which the current message came, and back: in a program whose sources are others it goes to who wants its topic, but
+ * not by another connector if one had that topic, too. */
 uint64_t routes_source_of_route(const struct pipeline *p);
-uint32_t routes_route_of_source(const struct pipeline *p, uint64_t id);
+uint32_t routes_route_of_source(const struct pipeline *p, uint64_t id, struct text topic);
 #define PIPELINE_UNKNOWN_ROUTE (PIPELINE_INJECTED - 1)
+#define PIPELINE_NO_ROUTE (PIPELINE_INJECTED - 2)          /* nobody wants it any more */
 
 /* A row without values, for what a lookup finds. NULL: there is no memory left. */
 static inline struct value *lookup_row(struct work *work, const struct program_lookup *lookup)
@@ -234,7 +236,12 @@ static inline void turn_end(struct pipeline *p)
     p->vm.event = NULL;
     if (p->vm.work.bytes_used > WORK_KEPT_BYTES) work_batch_end(&p->vm.work);
 }
-#define PIPELINE_CACHE_STEP 4u           /* pipeline.cache has so many more than there are paths */
+#define PIPELINE_CACHE_STEP 4u           /* values are forgotten so many at a time */
+/* Of whatever becomes pipeline.cache. */
+static inline size_t stream_cache_bytes(const struct program *program)
+{
+    return (program->paths_count / PIPELINE_CACHE_STEP + 1) * PIPELINE_CACHE_STEP * sizeof(struct value);
+}
 static inline void stream_forget_values(struct pipeline *p)            /* of the current input */
 {
     struct value *v = p->cache, *end = v + p->program->paths_count;
@@ -251,6 +258,7 @@ static inline void stage_set_due(struct pipeline *p, struct stage *stage, struct
     cell_set_due(&stage->store, cell, due_ms);
     if (due_ms < p->due_ms) p->due_ms = due_ms;
 }
+extern const struct text_builder turn_no_topic;             /* of what a timer causes */
 /* All that is due by then happens, in order of time, each thing at its own. */
 void clock_advance(struct pipeline *p, int64_t to_ms);
 
@@ -263,8 +271,6 @@ void event_time_see(struct pipeline *p, const struct program_from *from);
 MUST_CHECK bool event_time_take(struct pipeline *p, struct source *source, const struct arrival *arrival, struct pipeline_result *result);
 
 /* ---- streams.c ---- */
-/* Fires what is due at the stage. */
-void stage_settle(struct pipeline *p, struct stage *stage);
 /* Does the branch condition of an input (merge) take the event? */
 bool stream_input_takes(struct pipeline *p, uint32_t stream, const struct program_input *input, const struct event *event);
 /* `emit T(...)` of a program. */

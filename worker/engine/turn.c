@@ -24,12 +24,12 @@ static struct stage *next_due(const struct pipeline *p, int64_t *due_ms)
 }
 
 /* There is no input, hence no topic: that of the last input is not in the state, so who goes on from there would not know it. */
+const struct text_builder turn_no_topic = { 0 };
 static void begin_turn(struct pipeline *p, const struct stage *stage)
 {
-    static const struct text_builder no_topic;
     work_begin(&p->vm.work);
     stream_begin(p, stage->stream);
-    p->vm.topic = &no_topic;
+    p->vm.topic = &turn_no_topic;
 }
 static void end_turn(struct pipeline *p)
 {

@@ -246,6 +246,14 @@ static void pass_aggregates(struct pipeline *p, struct stage *stage, struct cell
     pass_result(p, stage, key);
     if (has_front) aggregates_release_merged(w->aggregates, &stage->store.pool);
 }
+static void pass_events(struct pipeline *p, struct stage *stage, const struct cell *cell, struct key key)
+{
+    struct work_mark mark = work_mark(&p->vm.work);
+    for (uint32_t i = 0; i < cell->rows_count; i++) {
+        held_event_pass(p, stage, key, cell_row(&stage->store, cell, i));
+        work_tidy(&p->vm.work, mark);
+    }
+}
 
 /* ---- groups ---- */
 static struct key key_of_group(struct pipeline *p, struct window *w, struct key window, struct value group)
@@ -296,6 +304,7 @@ static bool is_gone(const void *bytes) { return ((const struct group_row *)bytes
 static void pass_groups(struct pipeline *p, struct stage *stage, struct cell *window, int64_t end, bool is_last)
 {
     const struct window *w = stage->own;
+    struct work_mark mark = work_mark(&p->vm.work);
     for (uint32_t i = 0; i < window->rows_count; i++) {
         struct held *row = cell_row(&stage->store, window, i);
         struct key key = key_of_group(p, stage->own, cell_key(&stage->store, window), held_get(&row[0], &p->vm.work));
@@ -306,6 +315,7 @@ static void pass_groups(struct pipeline *p, struct stage *stage, struct cell *wi
         bool is_kept = is_listed && w->is_sliding && cell->rows_count > 0;
         if (!is_kept) group_row_of(stage, row)->listed = 0;
         if (is_listed && !is_kept && !is_last) store_remove(&stage->store, cell);
+        work_tidy(&p->vm.work, mark);
     }
     cell_filter(&stage->store, window, 0, window->rows_count, is_gone);
     (void)store_find(&stage->store, cell_key(&stage->store, window));          /* so it is not evicted before its groups */
@@ -319,7 +329,7 @@ static void pass_all(struct pipeline *p, struct stage *stage, struct cell *cell,
     struct key key = cell_key(&stage->store, cell);
     if (has_group(w)) pass_groups(p, stage, cell, end, is_last);
     else if (w->aggregates != NULL) pass_aggregates(p, stage, cell, key);
-    else for (uint32_t i = 0; i < cell->rows_count; i++) held_event_pass(p, stage, key, cell_row(&stage->store, cell, i));
+    else pass_events(p, stage, cell, key);
 }
 static bool is_empty(const struct stage *stage, struct cell *cell)
 {

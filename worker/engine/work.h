@@ -119,6 +119,11 @@ static inline struct work_mark work_mark(const struct work *work)
 }
 /* Gives back what was allocated since. Values that were read from inputs before and parsed since are parsed again. */
 void work_rewind(struct work *work, struct work_mark mark);
+/* The same if that is much: between the things of a turn that may have any number of them. */
+static inline void work_tidy(struct work *work, struct work_mark mark)
+{
+    if (work->bytes_used - mark.bytes_used > WORK_KEPT_BYTES) work_rewind(work, mark);
+}
 /* What is done between suspend and resume costs nothing: writing an output must not change what the program computes. */
 static inline uint64_t work_suspend(struct work *work)
 {

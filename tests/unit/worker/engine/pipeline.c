@@ -343,21 +343,101 @@ TEST(a_timer_that_an_update_changes_is_not_missed_but_what_stands_behind_it_is)
     rig_close(&new);
 }
 
+/* Another program goes on with what `rig` remembers; `said` is what it has forgotten. Each connector is a route, as in a worker. */
+static const char *update(struct rig *rig, const char *source)
+{
+    struct bytes_buffer state = { 0 };
+    uint32_t count;
+    pipeline_write_state(rig->pipeline, &state);
+    rig_close(rig);
+    INVARIANT(rig_open(rig, source));
+    const struct pipeline_subscription *all = pipeline_subscriptions(rig->pipeline, &count);
+    for (uint32_t i = 0; i < count; i++) pipeline_set_route(rig->pipeline, i, all[i].connector, all[i].connector);
+    INVARIANT(pipeline_read_state(rig->pipeline, bytes_buffer_view(&state), &rig->said) == 0);
+    bytes_buffer_free(&state);
+    return text_builder_cstr(&rig->said);
+}
+#define MQ "connector Mq = mqtt(host: \"h\")\n"
+
 TEST(events_that_waited_before_an_update_without_lateness_run_each_as_itself)
 {
-    struct rig old, new;
-    struct bytes_buffer state = { 0 };
-    struct text_builder forgotten = { 0 };
-    CHECK(rig_open(&old, "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 1s).where(v > 1)"));
-    CHECK(rig_open(&new, "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\", time: ts).where(v > 1)"));
-    CHECK_STR(give(&old, 0, "in", "{\"v\":7,\"ts\":500}"), "");
-    pipeline_write_state(old.pipeline, &state);
-    CHECK_INT(pipeline_read_state(new.pipeline, bytes_buffer_view(&state), &forgotten), 0);
-    CHECK_STR(give(&new, 0, "in", "{\"ts\":600,\"v\":0}"), "terminal S {\"v\":7,\"ts\":500} {\"v\":7,\"ts\":500}\n");
-    text_builder_free(&forgotten);
-    bytes_buffer_free(&state);
-    rig_close(&old);
-    rig_close(&new);
+    struct rig rig;
+    CHECK(rig_open(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 1s).where(v > 1)"));
+    CHECK_STR(give(&rig, 0, "in", "{\"v\":7,\"ts\":500}"), "");
+    CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts).where(v > 1)"), "");
+    CHECK_STR(give(&rig, 0, "in", "{\"ts\":600,\"v\":0}"), "terminal S {\"v\":7,\"ts\":500} {\"v\":7,\"ts\":500}\n");
+    rig_close(&rig);
+}
+
+#define PLANT(name, filter) "connector " name " = mqtt(host: \"" name "\")\n" \
+                            "stream Of" name " = E.from(" name ", topic: \"" filter "\", time: ts, allowed_lateness: 1s).where(ts > 0)\n"
+
+TEST(an_event_that_waited_before_an_update_stays_with_its_connector)
+{
+    static const struct { const char *before, *after, *said; } cases[] = {
+        { PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in") PLANT("A", "in"), "terminal OfA {\"ts\":5} {\"ts\":5}\n" },
+        { PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in") PLANT("A", "#"), "terminal OfA {\"ts\":5} {\"ts\":5}\n" },
+        { PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in") PLANT("A", "other"), "" },
+        { PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in"), "" },
+        { PLANT("B", "b") PLANT("A", "in"), PLANT("B", "b") PLANT("Renamed", "in"), "terminal OfRenamed {\"ts\":5} {\"ts\":5}\n" },
+    };
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        struct rig rig;
+        CHECK(rig_open(&rig, cases[i].before));
+        CHECK_STR(give(&rig, 1, "in", "{\"ts\":5}"), "");
+        CHECK_STR(update(&rig, cases[i].after), "");
+        pipeline_run_waiting(rig.pipeline);
+        CHECK_STR(text_builder_cstr(&rig.said), cases[i].said);
+        rig_close(&rig);
+    }
+}
+
+TEST(the_clock_begins_anew_with_an_update_that_leaves_nothing_of_what_was_remembered)
+{
+    struct rig rig;
+    CHECK(rig_open(&rig, MQ "stream S = E.from(Mq, topic: \"in\").window(1m)"));
+    rig.now_ms = 9000000;
+    CHECK_STR(give(&rig, 0, "in", "{}"), "");
+    CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts, max_ahead: 400d).window(1m)"), "the update changed S");
+    CHECK_STR(give(&rig, 0, "in", "{\"ts\":5}"), "");
+    CHECK_STR(give(&rig, 0, "in", "{\"ts\":9000000000}"), "terminal S {\"ts\":5} {\"ts\":5}\n");
+    CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\").window(1m)"), "the update changed S");
+    CHECK_STR(give(&rig, 0, "in", "{}"), "");
+    CHECK_INT(pipeline_due_ms(rig.pipeline), 60000);
+    rig_close(&rig);
+}
+
+#define SELDOM MQ "stream A = E.from(Mq, topic: \"in\", time: ts).where(alarm).window(1m)\n"
+
+TEST(the_clock_goes_on_for_a_stream_that_an_update_leaves_as_it_is_though_it_remembers_nothing)
+{
+    struct rig rig;
+    CHECK(rig_open(&rig, SELDOM "stream B = E.window(1m)"));
+    CHECK_STR(give(&rig, 0, "in", "{\"ts\":9}"), "");
+    CHECK_STR(update(&rig, SELDOM "stream B = E.window(2m)"), "the update changed B");
+    CHECK_STR(give(&rig, 0, "in", "{\"ts\":8}"), "");
+    CHECK(rig.result.is_late);
+    rig_close(&rig);
+}
+
+TEST(the_events_of_a_message_keep_their_topic_while_the_clock_catches_up)
+{
+    struct rig rig;
+    const char *both = "[{\"ts\":5000},{\"ts\":5001}]";
+    CHECK(rig_open(&rig, MQ "stream A = E.from(Mq, topic: \"a\", time: ts, allowed_lateness: 1s).where(ts > 0)\n"
+                            "stream B = F.from(Mq, topic: \"b\", time: ts).where(ts > 0)"));
+    pipeline_free(rig.pipeline);
+    struct pipeline_options options = { .on_output = on_output, .self = &rig, .outputs_at_once = 1 };
+    CHECK_INT(pipeline_create(&rig.pipeline, rig.program, &options, &rig.why), 0);
+    CHECK_STR(give(&rig, 0, "a", "{\"ts\":1}"), "");
+    CHECK_STR(give(&rig, 0, "a", "{\"ts\":2}"), "");
+    pipeline_input(rig.pipeline, 0, TEXT("b"), bytes_of(both, strlen(both)), 5000, &rig.result);
+    CHECK(rig.result.has_more && pipeline_is_behind(rig.pipeline));
+    pipeline_next(rig.pipeline, &rig.result);
+    pipeline_run_waiting(rig.pipeline);
+    CHECK_STR(text_builder_cstr(&rig.said), "terminal A {\"ts\":1} {\"ts\":1}\nterminal A {\"ts\":2} {\"ts\":2}\n"
+                                            "terminal B {\"ts\":5000} {\"ts\":5000}\nterminal B {\"ts\":5001} {\"ts\":5001}\n");
+    rig_close(&rig);
 }
 
 /* In the state stands `to`, so far behind the first place of `from`. */
@@ -726,6 +806,35 @@ TEST(of_more_than_a_million_keys_in_one_second_the_oldest_go_and_are_counted)
     pipeline_prefetch(rig.pipeline, bytes_of(payload, strlen(payload)));
     CHECK(!pipeline_wants_prefetch(rig.pipeline));
     rig_close(&rig);
+}
+
+/* 64 KB for each of 5,000 results: together more than a turn has. */
+#define COSTLY ".where(len(range(4000 + n)) > 0)"
+
+TEST(what_leaves_an_operator_in_one_turn_does_not_use_up_the_memory_of_that_turn)
+{
+    static const char *const streams[] = {
+        "In.window(1s)" COSTLY,
+        "In.window(1s).partition_by(k).aggregate(n: count())" COSTLY,
+        "In where n == 1 as a -> In where n == 0 as b .within(1m).emit(n: a.n)" COSTLY,
+        "Held.partition_by(k).window(2s).aggregate(n: count())" COSTLY,       /* they end when Held gives its last event */
+    };
+    for (size_t i = 0; i < ARRAY_COUNT(streams); i++) {
+        struct rig rig;
+        char text[256];
+        (void)snprintf(text, sizeof text, MQ "stream In = E.from(Mq, topic: \"in\")\n"
+                       "stream Held = In.partition_by(k).throttle(1s).to(Mq, topic: \"held\")\nstream S = %s", streams[i]);
+        CHECK(rig_open(&rig, text));
+        for (unsigned k = 0; k < 5000; k++) {
+            (void)snprintf(text, sizeof text, "{\"k\":%u,\"n\":1}", k);
+            (void)give(&rig, 0, "in", text);
+        }
+        (void)give(&rig, 0, "in", "{\"k\":0,\"n\":0}");
+        pipeline_advance(rig.pipeline, 2000);
+        CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 0);
+        CHECK_INT(pipeline_counters(rig.pipeline)->outputs_terminal, 5000 + (i == 0));
+        rig_close(&rig);
+    }
 }
 
 TEST(a_loop_that_reads_its_own_events_takes_no_more_than_it_may_of_ten_thousand_equal_ones)
