@@ -88,17 +88,27 @@ static bool waiting_check(struct pipeline *p, const struct stage *stage, struct 
     struct arrival arrival = arrival_of(p, cell);
     return input_can_run_again(p, &arrival);
 }
+static struct text topic_of(struct pipeline *p, const struct cell *cell) { return value_text(held_get(&cell->head[WAITING_TOPIC], &p->vm.work)); }
+static uint32_t route_of(struct pipeline *p, const struct cell *cell)
+{
+    return routes_route_of_source(p, (uint64_t)cell->head[WAITING_ROUTE].integer >> 1, topic_of(p, cell));
+}
 static void waiting_due(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
-    uint64_t way = (uint64_t)cell->head[WAITING_ROUTE].integer;
-    struct text topic = value_text(held_get(&cell->head[WAITING_TOPIC], &p->vm.work));
     struct arrival arrival = arrival_of(p, cell);
     bool is_value = p->rest.is_value;
-    uint32_t route = routes_route_of_source(p, way >> 1, topic);
-    p->rest.is_value = way & 1;
-    if (route != PIPELINE_NO_ROUTE) input_run_again(p, route, topic, &arrival, due_ms);
+    p->rest.is_value = cell->head[WAITING_ROUTE].integer & 1;
+    input_run_again(p, route_of(p, cell), topic_of(p, cell), &arrival, due_ms);
     p->rest.is_value = is_value;
     store_remove(&stage->store, cell);
+}
+uint32_t event_time_drop_unwanted(struct pipeline *p)
+{
+    struct store *room = &p->event_time->room.store;
+    uint32_t count = room->count;
+    for (uint32_t i = 0; i < room->cells_used; i++)
+        if (room->cells[i] != NULL && route_of(p, room->cells[i]) == PIPELINE_NO_ROUTE) store_remove(room, room->cells[i]);
+    return count - room->count;
 }
 /* The message may hold more events, so what was found out about it is needed again. */
 __attribute__((noinline)) static void let_others_run(struct pipeline *p, int64_t time_ms)

@@ -248,6 +248,9 @@ int pipeline_read_state(struct pipeline *p, struct bytes state, struct text_buil
         return rc;
     }
     p->vm.work.input = head[2];
+    uint32_t dropped = p->event_time == NULL ? 0 : event_time_drop_unwanted(p);
+    if (dropped > 0)
+        text_append_format(forgotten, "%sthe source of events that wait for their time: %u", forgotten->length == 0 ? "the update changed " : ", ", dropped);
     if (p->event_time != NULL && head[3] != 0) {
         p->event_time->target_ms = (int64_t)head[3];
         p->event_time->is_behind = true;

@@ -265,6 +265,8 @@ void clock_advance(struct pipeline *p, int64_t to_ms);
 /* ---- event_time.c ---- */
 void event_time_open(struct pipeline *p);
 void event_time_close(struct pipeline *p);
+/* Of the events that wait and were read from a state: those whose connector is gone, or has other topics now. Returns how many. */
+uint32_t event_time_drop_unwanted(struct pipeline *p);
 /* Another replica takes the event that was read last: the clock is that of the program. */
 void event_time_see(struct pipeline *p, const struct program_from *from);
 /* True: the event that was read last has to run now, the clock shows its time. Else it waits, is late, or has no good time. */

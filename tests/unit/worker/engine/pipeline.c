@@ -385,7 +385,8 @@ TEST(an_event_that_waited_before_an_update_stays_with_its_connector)
         struct rig rig;
         CHECK(rig_open(&rig, cases[i].before));
         CHECK_STR(give(&rig, 1, "in", "{\"ts\":5}"), "");
-        CHECK_STR(update(&rig, cases[i].after), "");
+        CHECK_STR(update(&rig, cases[i].after), *cases[i].said != '\0' ? "" : "the update changed the source of events that wait for their time: 1");
+        text_builder_clear(&rig.said);
         pipeline_run_waiting(rig.pipeline);
         CHECK_STR(text_builder_cstr(&rig.said), cases[i].said);
         rig_close(&rig);
