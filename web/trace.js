@@ -37,13 +37,14 @@ export function mount(root, [group, name], told) {
 
   const update = () => {
     const seen = Object.keys(ICONS).filter(fate => fates[fate]).map(fate => [fate, fates[fate]]), ends = [...rules.values()].sort((a, b) => b.n - a.n);
-    if (!isHeld && !(drawn.length && rows.matches(':hover'))) drawn = [...list];        // the list under the pointer stands still
+    const isPointedAt = drawn.length && rows.matches(':hover');                       // then the list stands still, and nothing pushes it down
+    if (!isHeld && !isPointedAt) drawn = [...list];
     const missed = serial - (drawn[0]?.serial || 0);
     render($('#held', root), html`${missed ? `${missed} new` : ''}<button type="button" class="chip" id="hold" aria-pressed="${isHeld}">${isHeld ? 'Go on' : 'Hold'}</button>`);
     render($('#fates', root), html`${[['', all], ...seen].map(([fate, n]) => html`<button type="button" class="chip" data-fate="${fate}" aria-pressed="${fate === only}">
       ${fate ? icon(ICONS[fate]) : ''}${fate ? word(fate) : 'all'} <b>${count(n)}</b></button>`)}${onlyLine
       ? html`<button type="button" class="chip" id="line" aria-pressed="true" title="Show all lines again">line ${onlyLine}</button>` : ''}`);
-    render($('#reasons', root), html`${ends.slice(0, 3).map(reason)}`);
+    render($('#reasons', root), html`${ends.slice(0, isPointedAt ? $('#reasons', root).childElementCount : 3).map(reason)}`);
     told(ends);
     const isAt = t => t.operator === onlyLine || t.reasons?.some(r => r.line === onlyLine);
     const shown = drawn.filter(t => (!only || t.fate === only) && (!onlyLine || isAt(t))).slice(0, SHOWN);

@@ -288,12 +288,16 @@ def test_a_trace_goes_along_with_its_pipeline_and_stands_still_under_the_pointer
         victim, heir = sorted(cluster.workers, key=lambda w: w.id != cluster.placements()["filters/p0"][0])
         victim.kill()
         page.wait_text(f"{victim.id} was lost; runs on {heir.id}", "#trace")
+        page.wait_text(f"runs on {heir.id}", "#head")                  # until then it says more, and the list stands lower
         box = page.run("document.querySelector('#trace').getBoundingClientRect().toJSON()")
-        page("Input.dispatchMouseEvent", type="mouseMoved", x=box["x"] + box["width"] / 2, y=box["y"] + box["height"] - 2)
+        page("Input.dispatchMouseEvent", type="mouseMoved", x=box["x"] + box["width"] / 2, y=box["y"] + box["height"] / 2)
+        wait_until(lambda: page.run("document.querySelector('#trace').matches(':hover')"), 30, "the pointer on the list")
         source = Source(cluster.broker.port, [])
         source.client.publish("in/0", '{"event_type":"Heartbeat"}', qos=1).wait_for_publish(10)
         source.close()
         page.wait_text("1 new", "#held")
+        page.wait_text("not taken", "#fates")
+        assert page.run("document.querySelector('#trace').getBoundingClientRect().y") == box["y"]
         assert "Heartbeat" not in page.text("#trace")
         page("Input.dispatchMouseEvent", type="mouseMoved", x=1, y=1)
         page.wait_text("not taken: its type is Heartbeat, no stream names it", "#trace")
