@@ -126,17 +126,21 @@ class Source:
         self.sent_at = []                    # by sequence number, monotonic
         self._acked = 0
         self._changed = threading.Condition()
-        self._connected = threading.Event()
+        self._connected = threading.Semaphore(0)
         self._stop = threading.Event()
         self._thread = None
         self.client = _client(client_id)
         self.client.max_inflight_messages_set(INFLIGHT_MAX)
         self.client.max_queued_messages_set(0)
-        self.client.on_connect = lambda *_: self._connected.set()
+        self.client.on_connect = lambda *_: self._connected.release()
         self.client.on_publish = self._on_publish
         self.client.connect(host, port, keepalive=60)
         self.client.loop_start()
-        assert self._connected.wait(30), "the source did not connect"
+        self.wait_connected()
+
+    def wait_connected(self):
+        """For its next connection. paho says is_connected() until it tries again, and what is published meanwhile is overtaken by what comes next."""
+        assert self._connected.acquire(timeout=30), "the source did not connect"
 
     def _on_publish(self, *_):
         with self._changed:

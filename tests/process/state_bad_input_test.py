@@ -40,7 +40,7 @@ def test_windows_outlive_their_broker(forgets):
             cluster.broker.restart()
         wait_until(lambda: sum(series(w, "perun_pipeline_mqtt_reconnects_total") for w in cluster.workers) > 0 and place(cluster)[1] == "Running", 30,
                    "the pipeline to be back")
-        wait_until(lambda: results.client.is_connected() and source.client.is_connected(), 30, "source and sink to be back")
+        source.wait_connected()
         results.wait_acknowledged()
         publish(103)
         wait_in_sync(cluster)
