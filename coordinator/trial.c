@@ -133,6 +133,10 @@ static int run_all(void *self, struct bytes_buffer *out)
     struct text_builder answer = { 0 };
     struct json_writer w = json_writer_of(&answer);
     limit_copy(trial->asked->seconds);
+    if (trial->asked->instead != NULL) {
+        trial->asked->instead(trial->arg, out);
+        return 0;
+    }
     json_begin_object(&w);
     json_put_key(&w, "after");
     run_program(trial, trial->asked->source, &w);

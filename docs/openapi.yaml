@@ -144,7 +144,7 @@ coordinator:
     summary: Compiles a program and stores nothing
     request: {properties: {source: string, against: string}, optional: [against], additionalProperties: true}
     answers: {200: {properties: {valid: boolean, diagnostics: {items: Diagnostic}}}}
-    errors: [pipeline_not_found]
+    errors: [pipeline_not_found, invalid_spec]
   explain:
     summary: Says what a group would change and where it would go
     request: Spec

@@ -451,6 +451,19 @@ static void replog_free(struct replog *log)
     free(log);
 }
 
+/* libraft fills in neither a barrier nor the padding of a list of members, and both go to the disk and to the others: with whatever was in the heap. */
+static void *heap_malloc(void *data, size_t size) { return (void)data, calloc(1, size); }
+static void heap_free(void *data, void *memory) { (void)data, free(memory); }
+static void *heap_calloc(void *data, size_t count, size_t size) { return (void)data, calloc(count, size); }
+static void *heap_realloc(void *data, void *memory, size_t size) { return (void)data, realloc(memory, size); }
+
+/* Before main: a data directory is also written without a log that is open. Only libraft's own disk and network take aligned memory. */
+__attribute__((constructor)) static void zero_the_heap(void)
+{
+    static struct raft_heap heap = { .malloc = heap_malloc, .free = heap_free, .calloc = heap_calloc, .realloc = heap_realloc };
+    raft_heap_set(&heap);
+}
+
 int replog_open(struct replog **out, uv_loop_t *loop, const struct replog_options *options, struct text_builder *why)
 {
     int rc = check_options(options, why);

@@ -21,6 +21,9 @@
 #define LIMIT_TRIAL_LIVE_MS 4000u                        /* within so long: with the trial itself a request is answered in time */
 #define LIMIT_TRIAL_S 5u
 #define LIMIT_TRIAL_VIEWER_S 1u                          /* there is one trial at a time, and operators need it, too */
+#define LIMIT_COMPILE_VIEWER_S 3u                        /* /validate and /explain of a viewer take the place of a trial */
+#define LIMIT_READERS_BURST_MS 50u                       /* so long viewers may hold the loop on end: far less than an election timeout */
+#define LIMIT_READERS_WAIT_MS 5000u                      /* for their turn */
 #define LIMIT_TRIAL_MEMORY_BYTES (64u << 20)             /* beyond what the coordinator has */
 #define LIMIT_TRIAL_RESULTS_MAX 1000u                    /* of a program: a message may hold thousands of events */
 #define LIMIT_TRIAL_RESULTS_BYTES (512u << 10)           /* no further one behind these: the loop packs and sends them */
@@ -87,6 +90,7 @@
 /* ---- VPL (section 11 of docs/vpl.md) ---- */
 #define LIMIT_VPL_NESTING_MAX 64u
 #define LIMIT_FEEDBACK_PROGRAMS_MAX 256u                  /* of other groups, looked at for circles: compiling them takes some 10 ms */
+#define LIMIT_FEEDBACK_STEPS_MAX 2000000u                /* of one search for circles: each sink against each source has no other bound */
 #define LIMIT_VPL_DIAGNOSTICS_MAX 20u
 #define LIMIT_VPL_EXPANDED_BYTES_MAX (1u << 20)          /* with declaration loops written out and files imported */
 #define LIMIT_VPL_LOOP_VALUES_MAX 10000u                  /* of a declaration loop */

@@ -266,11 +266,13 @@ void json_field_array(struct json_writer *w, const char *key)
 void json_field_sentence(struct json_writer *w, const char *key, const char *value)
 {
     OWNED(text_builder) shown = { 0 };
-    for (const unsigned char *at = (const unsigned char *)value; *at != 0; at++) {
-        bool is_c1 = at[0] == 0xc2 && at[1] >= 0x80 && at[1] < 0xa0;
-        at += is_c1;
-        if (is_c1 || *at < 0x20 || *at == 0x7f) text_append_format(&shown, "\\u%04x", *at);
-        else text_append_char(&shown, (char)*at);
+    char escaped[TEXT_ESCAPED_BYTES];
+    for (size_t at = 0, length = strlen(value), control_bytes; at < length; at += control_bytes > 0 ? control_bytes : 1) {
+        unsigned char byte = (unsigned char)value[at];
+        control_bytes = text_escape_control(text_slice(value + at, length - at), escaped);
+        if (control_bytes > 0) text_append_cstr(&shown, escaped);
+        else if (byte < 0x20 || byte == 0x7f) text_append_format(&shown, "\\u%04x", byte);
+        else text_append_char(&shown, (char)byte);
     }
     json_field_cstr(w, key, text_builder_cstr(&shown));
 }

@@ -1,5 +1,6 @@
 #include "common/vpl/feedback.h"
 
+#include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
 
@@ -19,12 +20,18 @@ struct graph {
     uint32_t *first;          /* node of each program's first stream */
     struct node *nodes;
     uint32_t nodes_count;
+    uint64_t steps;           /* sources and takers looked at */
 };
 
 struct takers {
     uint32_t *items;
     uint32_t count;
 };
+
+static bool is_spent(const struct graph *graph)
+{
+    return graph->steps >= LIMIT_FEEDBACK_STEPS_MAX;
+}
 
 /* ---- what is published ---------------------------------------------------------------------------------------------- */
 
@@ -142,8 +149,9 @@ static void add_taker(struct takers *takers, uint32_t node)
     takers->items[takers->count++] = node;
 }
 
-static void add_feeds(const struct graph *graph, uint32_t program, const struct program_type *type, struct takers *takers)
+static void add_feeds(struct graph *graph, uint32_t program, const struct program_type *type, struct takers *takers)
 {
+    graph->steps += type->feeds_count;
     for (uint32_t i = 0; i < type->feeds_count; i++) {
         const struct program_stream *stream = &graph->programs[program]->streams[type->feeds[i].stream];
         bool is_taken = stream->inputs[type->feeds[i].input].kind == PROGRAM_INPUT_TYPE && !program_brings_rows(stream, type->feeds[i].input);
@@ -158,11 +166,12 @@ struct publication {
 };
 
 /* Sources of this type that take it; *has_come: a subscription of the program receives it, whatever its type. */
-static bool add_sources(const struct graph *graph, uint32_t program, const struct program_type *type, const struct publication *sent,
+static bool add_sources(struct graph *graph, uint32_t program, const struct program_type *type, const struct publication *sent,
                         struct takers *takers, bool *has_come)
 {
     const struct program *p = graph->programs[program];
     bool is_taken = false, is_type = sent->type.length == 0 || text_equal(sent->type, type->name);
+    graph->steps += type->feeds_count;
     for (uint32_t i = 0; i < type->feeds_count; i++) {
         const struct program_input *input = &p->streams[type->feeds[i].stream].inputs[type->feeds[i].input];
         if (input->kind != PROGRAM_INPUT_FROM || !is_same_broker(&p->connectors[input->from.connector], sent->connector)) continue;
@@ -175,9 +184,9 @@ static bool add_sources(const struct graph *graph, uint32_t program, const struc
     return is_taken;
 }
 
-static void add_receivers(const struct graph *graph, const struct publication *sent, struct takers *takers)
+static void add_receivers(struct graph *graph, const struct publication *sent, struct takers *takers)
 {
-    for (uint32_t i = 0; i < graph->programs_count; i++) {
+    for (uint32_t i = 0; i < graph->programs_count && !is_spent(graph); i++) {
         const struct program *p = graph->programs[i];
         bool has_come = false;
         for (uint32_t t = 0; t < p->types_count; t++)
@@ -187,7 +196,7 @@ static void add_receivers(const struct graph *graph, const struct publication *s
     }
 }
 
-static struct takers takers_of_sink(const struct graph *graph, const struct node *node, uint32_t at)
+static struct takers takers_of_sink(struct graph *graph, const struct node *node, uint32_t at)
 {
     const struct program_sink *sink = &node->stream->operators[at].sink;
     struct takers takers = { 0 };
@@ -240,11 +249,12 @@ static bool leads_to(struct graph *graph, uint32_t from, uint32_t goal, uint32_t
     uint32_t open_count = 0;
     if (graph->nodes[from].seen != goal + 1) open[open_count++] = from;
     graph->nodes[from].seen = goal + 1;
-    while (open_count > 0) {
+    while (open_count > 0 && !is_spent(graph)) {
         uint32_t at = open[--open_count];
         struct node *node = &graph->nodes[at];
         if (at == goal) return true;
         if (!node->has_takers) find_takers(graph, at);
+        graph->steps += node->takers_count;
         for (uint32_t i = 0; i < node->takers_count; i++) {
             if (graph->nodes[node->takers[i]].seen == goal + 1) continue;
             graph->nodes[node->takers[i]].seen = goal + 1;
@@ -290,7 +300,7 @@ uint32_t feedback_find(const struct program *const *programs, uint32_t own_count
     struct graph graph = graph_of(programs, programs_count);
     uint32_t *open = mem_zalloc_array(graph.nodes_count + 1, sizeof *open), found = 0;
     uint32_t end = own_count < programs_count ? graph.first[own_count] : graph.nodes_count;
-    for (uint32_t i = 0; i < end && found < max; i++) found += comes_back(&graph, i, open, &out[found]);
+    for (uint32_t i = 0; i < end && found < max && !is_spent(&graph); i++) found += comes_back(&graph, i, open, &out[found]);
     for (uint32_t i = 0; i < graph.nodes_count; i++) free(graph.nodes[i].takers);
     free(graph.nodes);
     free(graph.first);

@@ -13,5 +13,5 @@ struct feedback {
 };
 
 /* Looks from the first `own_count` programs; returns how many of their streams can feed themselves, at most `max`, and writes a row for each.
- * Conditions of `where` are not looked at. */
+ * Conditions of `where` are not looked at. It gives up after LIMIT_FEEDBACK_STEPS_MAX: what it has found by then is true. */
 uint32_t feedback_find(const struct program *const *programs, uint32_t own_count, uint32_t programs_count, struct feedback *out, uint32_t max);

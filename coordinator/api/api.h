@@ -43,6 +43,8 @@ struct api {
     uint64_t history_seen;             /* index of the last event that was logged and counted */
     uint64_t round_robin;              /* of injected events over replicas */
     uint64_t viewer_trial_ms;          /* monotonic: no trial of a viewer begins before */
+    bool is_viewer_in_trial;           /* the one that is under way is a viewer's */
+    uint64_t readers_even_us[2];       /* monotonic: viewers, and those without a key, are within their share of the loop again */
     uint64_t loop_lag_ms;              /* of the last tick */
     uint64_t tick_due_ms;              /* monotonic, of the next one */
     uint64_t hand_over_ms;                         /* not before: a leader whose disk is full */
@@ -68,6 +70,8 @@ void api_scaling_tick(struct api *api, uint64_t now_ms);
 bool api_is_idle(const struct api *api);
 
 /* ---- for the handlers ---- */
+/* Runs the handler of req in a copy of the process, as a trial is run, and sends its answer. */
+void api_handle_in_copy(struct request *req);
 /* Sends what is new to the readers of /events/stream. */
 void api_events_stream_wake(struct api *api);
 void api_events_stream_stop(struct api *api);

@@ -9,6 +9,7 @@
 
 #define ASK_MS 100u                      /* between two questions for live inputs */
 #define LAST_ANSWER_MS 200u              /* behind their time */
+#define BUSY_MS 50u                      /* between two looks whether the place for a trial is free */
 #define PAUSES 20u                       /* a copy of the process holds the loop up: viewers get 5 % of its time for that */
 
 /* ---- "against": "group/pipeline" ---- */
@@ -85,31 +86,67 @@ static void respond(struct request *req, struct text answer)
     request_respond_json(req, 200);
 }
 
+static void respond_as_handled(struct request *req, struct text answer)
+{
+    unsigned status;
+    memcpy(&status, answer.data, sizeof status);
+    request_respond(req, status, text_slice(answer.data + sizeof status, answer.length - sizeof status));
+}
+
 /* Viewers together have the one place for half of the time at most. */
 static void on_tried(void *arg, struct text answer)
 {
     struct request *req = arg;
+    struct api *api = req->api;
     const struct trying *t = req->state;
+    uint64_t began_ms = t->began_ms, copied_ms = t->copied_ms;
+    if (answer.length > 0 && t->trial.instead != NULL)
+        respond_as_handled(req, answer);
+    else if (answer.length > 0)
+        respond(req, answer);
+    else if (t->trial.instead != NULL)
+        request_fail(req, 422, "invalid_spec", "Compiling was stopped: it took %u s, or more memory than a viewer may. Send less, or use the key of an operator",
+                     t->trial.seconds);
+    else
+        request_fail(req, 422, "invalid_events", "The trial was stopped: it took %u s, or more memory than it may. Try fewer events", t->trial.seconds);
     uint64_t now_ms = clock_monotonic_ms();
-    if (req->role < API_ROLE_OPERATOR) req->api->viewer_trial_ms = now_ms + (now_ms - t->began_ms) + PAUSES * (t->copied_ms - t->began_ms);
-    if (answer.length > 0) respond(req, answer);
-    else request_fail(req, 422, "invalid_events", "The trial was stopped: it took %u s, or more memory than it may. Try fewer events", t->trial.seconds);
+    if (api->is_viewer_in_trial) api->viewer_trial_ms = now_ms + (now_ms - began_ms) + PAUSES * (copied_ms - began_ms);
+    api->is_viewer_in_trial = false;
 }
 
+/* Operators refuse one another. A viewer waits, and is waited for. */
 static bool poll_turn(struct request *req, bool is_late)
 {
     struct trying *t = req->state;
-    uint64_t now_ms = clock_monotonic_ms(), turn_ms = req->role < API_ROLE_OPERATOR ? req->api->viewer_trial_ms : 0;
+    bool is_viewer = req->role < API_ROLE_OPERATOR;
+    uint64_t now_ms = clock_monotonic_ms(), turn_ms = is_viewer ? req->api->viewer_trial_ms : 0;
     (void)is_late;
-    if (now_ms < turn_ms && turn_ms + t->trial.seconds * 1000 < req->deadline_ms) {
-        request_retry(req, turn_ms - now_ms, turn_ms, poll_turn);
-        return true;
-    }
     int rc = now_ms < turn_ms ? ERR_BUSY : req->backend->trial(req->backend->self, &t->trial, on_tried, req);
-    t->began_ms = now_ms;
-    t->copied_ms = clock_monotonic_ms();
-    if (rc != 0) request_fail(req, 503, "overloaded", rc == ERR_BUSY ? "Another trial is under way here: try again" : "The machine has no room for a trial");
+    if (turn_ms <= now_ms) turn_ms = now_ms + BUSY_MS;
+    if (rc == 0) {
+        t->began_ms = now_ms;
+        t->copied_ms = clock_monotonic_ms();
+        req->api->is_viewer_in_trial = is_viewer;
+    } else if (rc == ERR_BUSY && (is_viewer || req->api->is_viewer_in_trial) && turn_ms + t->trial.seconds * 1000 < req->deadline_ms) {
+        request_retry(req, turn_ms - now_ms, turn_ms, poll_turn);
+    } else {
+        request_fail(req, 503, "overloaded", rc == ERR_BUSY ? "Another trial is under way here: try again" : "The machine has no room for a trial");
+    }
     return true;
+}
+
+static void handle_here(void *arg, struct bytes_buffer *answer)
+{
+    struct request *req = arg;
+    req->copied_answer = answer;
+    req->handler->handle(req);
+}
+
+void api_handle_in_copy(struct request *req)
+{
+    struct trying *t = request_state(req, sizeof *t);
+    t->trial = (struct backend_trial){ .seconds = LIMIT_COMPILE_VIEWER_S, .instead = handle_here };
+    (void)poll_turn(req, false);
 }
 
 /* ---- live inputs: the next ones that the worker shows to a trace ---- */

@@ -19,6 +19,9 @@
 #define PACKED_BYTES_MIN 1024u           /* shorter answers fit into a packet anyway */
 #define GZIP_WINDOW (15 + 16)            /* 32 KiB, and the header of gzip */
 
+#define READERS_SHARE 3u                 /* they have the loop for one part of so many */
+#define READ_COUNTED_US_MAX 300000u      /* more was not the work of a request: the machine stood still */
+
 #define FORWARDED_DEADLINE_MS_MIN 100u
 #define REFUSED_RETRY_MS 20u
 #define CALL_GRACE_MS 1000u              /* beyond the time-out of the call itself */
@@ -225,6 +228,11 @@ static void confirm_held(struct request *req);
 
 void request_respond_as(struct request *req, unsigned status, const char *content_type, struct text body)
 {
+    if (req->copied_answer != NULL) {
+        bytes_buffer_append(req->copied_answer, &status, sizeof status);
+        bytes_buffer_append(req->copied_answer, body.data, body.length);
+        return;
+    }
     bool is_final = status < 500 && status != 421 && status != 429;      /* the others decide nothing, they invite to try again */
     bool is_kept = is_final && req->key.is_executing && !req->key.is_answered;
     if (!is_kept && !(is_final && req->is_unconfirmed)) {
@@ -597,12 +605,37 @@ static bool enter_key(struct request *req)
 }
 
 /* ---- running the handler ---- */
+/* One turn of the loop takes all requests that have arrived, and no heartbeat leaves meanwhile: a few hundred lists would unseat the leader. So who may
+ * not write has a share of its time, viewers one and those without a key another. */
+static bool poll_share(struct request *req, bool is_late)
+{
+    uint64_t *even_us = &req->api->readers_even_us[req->role == API_ROLE_VIEWER], began_us = clock_monotonic_ns() / 1000;
+    uint64_t ahead_ms = *even_us > began_us ? (*even_us - began_us) / 1000 : 0, allowed_ms = (READERS_SHARE - 1) * LIMIT_READERS_BURST_MS;
+    if (req->http == NULL || (is_late && ahead_ms > allowed_ms)) {
+        request_fail(req, 503, "overloaded", "Readers ask for more than this coordinator can answer: try again, or ask another one");
+    } else if (ahead_ms > allowed_ms) {
+        request_retry(req, ahead_ms - allowed_ms, req->started_us / 1000 + LIMIT_READERS_WAIT_MS, poll_share);
+    } else {
+        if ((req->handler->flags & ROUTE_COMPILES) != 0) api_handle_in_copy(req);
+        else req->handler->handle(req);
+        uint64_t took_us = clock_monotonic_ns() / 1000 - began_us;
+        *even_us = (*even_us > began_us ? *even_us : began_us) + READERS_SHARE * (took_us < READ_COUNTED_US_MAX ? took_us : READ_COUNTED_US_MAX);
+    }
+    return true;
+}
+
+static void handle_read(struct request *req)
+{
+    if (req->role >= API_ROLE_OPERATOR || (req->handler->flags & ROUTE_UNLIMITED) != 0) req->handler->handle(req);
+    else (void)poll_share(req, false);
+}
+
 /* Of a consistent read: the leader's state after it. */
 static void on_barrier(void *arg, int status, uint64_t index, int result)
 {
     struct request *req = arg;
     (void)index, (void)result;
-    if (status == 0) req->handler->handle(req);
+    if (status == 0) handle_read(req);
     else request_fail(req, 421, "not_leader", "Not the leader coordinator: the read could not be confirmed");
 }
 
@@ -624,7 +657,7 @@ static bool poll_caught_up(struct request *req, bool is_late)
     struct replog_status status = backend_status(req->backend);
     if (!status.is_caught_up && !is_late) return false;
     if (status.is_caught_up)
-        req->handler->handle(req);
+        handle_read(req);
     else if (status.leader_id == 0)
         request_fail(req, 503, "not_ready", "Node %u has started and knows no leader: more than half of the coordinators must run", status.id);
     else
@@ -641,7 +674,7 @@ void request_start(struct request *req)
     if (req->is_dry_run) flags &= ~(unsigned)ROUTE_WRITE;          /* never sent on: a leader of an older version might take it for the real thing */
     if (has_level && !text_is(consistency, "strong")) request_fail(req, 400, "invalid_parameter", "consistency can only be \"strong\"");
     else if (has_level || (flags & (ROUTE_WRITE | ROUTE_STRONG)) != 0) request_to_leader(req);
-    else if ((flags & (ROUTE_LOCAL | ROUTE_PEER)) != 0) req->handler->handle(req);
+    else if ((flags & (ROUTE_LOCAL | ROUTE_PEER)) != 0) handle_read(req);
     else request_wait(req, leader_deadline_ms(req), poll_caught_up);
 }
 

@@ -21,10 +21,11 @@ enum route_flag {
     ROUTE_BODY_OPTIONAL = 4,       /* empty, null or a JSON object */
     ROUTE_BATCH = 8,               /* bodies of the 16 MiB class */
     ROUTE_IDEMPOTENT = 16,         /* takes an idempotency-key */
-    ROUTE_UNLIMITED = 32,          /* never rate limited */
+    ROUTE_UNLIMITED = 32,          /* never rate limited, and it waits for no turn */
     ROUTE_LOCAL = 64,              /* about this process, not about the replicated state: it neither waits nor takes ?consistency=strong */
     ROUTE_PEER = 128,              /* between coordinators */
     ROUTE_STRONG = 256,            /* a read that is always ?consistency=strong */
+    ROUTE_COMPILES = 512,          /* what it costs is up to the client: a viewer's runs in a copy of the process. The handler answers at once */
 };
 
 struct api;
@@ -95,6 +96,7 @@ struct request {
     struct json_writer writer;
     struct api_headers headers;                    /* of the answer */
     struct request_answer held;
+    struct bytes_buffer *copied_answer;            /* in a copy of the process: the status (unsigned) and the body go here; else NULL */
 };
 
 /* ---- arrival ---- */

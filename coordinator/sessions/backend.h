@@ -23,6 +23,7 @@ struct backend_trial {
     const struct backend_message *messages;
     uint32_t messages_count;
     uint32_t seconds;                  /* after so many it is stopped */
+    void (*instead)(void *arg, struct bytes_buffer *answer);           /* other work under the same bounds, with the arg of done; NULL: none */
 };
 
 struct backend {

@@ -181,9 +181,9 @@ def test_probes_may_add_what_they_like_and_empty_pairs_are_none(api):
 
 
 def test_errors_echo_no_control_characters(api):
-    sent = "a%1B%5B2J%07%7F%C2%9Bz"
+    sent = "a%1B%5B2J%07%7F%C2%9B%E2%80%AE%C3%A9z"
     for answer in api.get(f"pipeline-groups/{sent}"), api.get(f"workers/{sent}"), api.get(f"workers?{sent}=1"):
-        assert r"a\u001b[2J\u0007\u007f\u009bz" in answer.json["error"], answer
+        assert r"a\u001b[2J\u0007\u007f\u009b\u202eéz" in answer.json["error"], answer
     assert r"a\u001bz" in api.post("pipeline-groups", {"a\x1bz": 1}).json["error"]
-    said = api.post("validate", {"source": 'import "a\x1b\x9bz"\nstream A = B.to(x\x9b)'}).json["diagnostics"]
+    said = api.post("validate", {"source": 'import "a\x1b\x9b\u202ez"\nstream A = B.to(x\x9b)'}).json["diagnostics"]
     assert said and all((d["message"] + d.get("hint", "")).isprintable() for d in said), said

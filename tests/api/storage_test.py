@@ -3,7 +3,7 @@ import os
 
 import pytest
 from conftest import is_error
-from tests.harness.cluster import binary
+from tests.harness.cluster import Cluster, binary
 from tests.harness.http import Api
 from tests.harness.process import Process, free_port, on_small_disk, wait_until
 
@@ -51,3 +51,12 @@ def test_writes_are_refused_while_the_disk_is_nearly_full(small_disk):
     assert put(api, "after").status == 201
     small_disk.wait_line("storage_free")
     assert small_disk.terminate() == 0
+
+
+def test_nothing_of_the_heap_reaches_the_disk():
+    """glibc fills what malloc returns with 0xa5."""
+    with Cluster(coordinators=3, workers=0, broker=False, env={"GLIBC_TUNABLES": "glibc.malloc.perturb=90:glibc.malloc.tcache_count=0"}) as cluster:
+        assert cluster.api().get("workers?consistency=strong").status == 200
+        assert put(cluster.api(), "c").status == 201
+        logs = [path for coordinator in cluster.coordinators for path in coordinator.data_dir.rglob("log-*")]
+        assert logs and [path for path in logs if b"\xa5" * 5 in path.read_bytes()] == []

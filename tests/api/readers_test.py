@@ -1,0 +1,50 @@
+"""Who may not write cannot hold a coordinator up, by a costly program or by many requests."""
+import select
+import socket
+
+from conftest import is_error, spec
+from tests.harness.http import Api
+from tests.harness.process import wait_until
+
+WIDE = 'for i in 0..256:\n    stream S{i} = B.from(mq, topic: "in/{i}")'
+
+
+def group(count, source):
+    return {"name": "g", "pipelines": [{"name": f"p{n}", "source": source} for n in range(count)]}
+
+
+def test_a_viewers_programs_are_compiled_beside_the_loop(keyed):
+    operator, viewer = (Api(keyed.coordinators[0].url, key) for key in ("k-op", "k-view"))
+    keyed.add_mqtt_connector(url="mqtt://127.0.0.1:9")
+    for path, body in ("validate", {"source": "stream ("}), ("validate", {}), ("explain", spec("g")), ("explain", spec("g", source="stream (")):
+        told = [(a.status, {**a.json, "request_id": None, "compares_passwords": None}) for a in (operator.post(path, body), viewer.post(path, body))]
+        assert told[0] == told[1]
+    stopped = is_error(viewer.post("explain", group(500, WIDE + '.to(mq, topic: "out")' * 60 + "\n")), 422, "invalid_spec")
+    assert "Compiling was stopped" in stopped["error"]
+    assert wait_until(lambda: viewer.post("validate", {"source": "stream A = B"}).json.get("valid"), 60, "the viewer's next turn")
+
+
+def test_the_search_for_circles_ends(fresh):
+    """Each of 25,600 sinks against as many sources took minutes."""
+    api = fresh.coordinators[0].api
+    fresh.add_mqtt_connector(url="mqtt://127.0.0.1:9")
+    wanted = group(100, WIDE + '.to(mq, topic: "out")\n')
+    wanted["pipelines"][:0] = [{"name": a, "source": f'stream S = B.from(mq, topic: "{a}").to(mq, topic: "{b}")'} for a, b in ("ab", "ba")]
+    assert [d["pipeline"] for d in api.post("explain", wanted, timeout=60).json["diagnostics"] if d["code"] == "W040"] == ["a", "b"]
+
+
+def test_a_flood_of_reads_lets_others_pass(keyed):
+    """Else one turn of the loop takes them all, and only then the request behind them, or a heartbeat."""
+    coordinator = keyed.coordinators[0]
+    assert coordinator.api.put("pipeline-groups/g?wait=0", group(1000, "stream A = B")).status == 201
+    for path, key in ("pipeline-groups", "k-view"), ("prometheus", ""):
+        sockets = [socket.create_connection(("127.0.0.1", coordinator.port), 60) for _ in range(200)]
+        assert coordinator.api.get("/livez").status == 200                 # so they are accepted
+        for one in sockets:
+            one.sendall(f"GET /api/v1/cluster/{path} HTTP/1.1\r\nhost: c\r\naccept-encoding: gzip\r\nx-api-key: {key}\r\n\r\n".encode())
+        assert coordinator.api.get("summary").status == 200
+        answered = select.select(sockets, [], [], 0)[0]
+        for one in sockets:
+            one.close()
+        assert len(answered) < len(sockets)
+    assert Api(coordinator.url, "k-view").get("summary").status == 200
