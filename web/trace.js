@@ -31,7 +31,7 @@ const reason = r => html`<li data-key="${r.key}"><b>${count(r.n)}</b><span>${r.t
 export function mount(root, [group, name], told) {
   const path = `/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}/trace`, list = [], rules = new Map(), fates = {};
   let serial = 0, drawn = [], all = 0, only = '', onlyLine = 0, isHeld = false, problem = 'Asking its worker …', asking = null, due = 0;
-  render(root, html`<header><h2>Inputs, live</h2><span class="end" id="held"></span></header><div class="chips" id="fates"></div>
+  render(root, html`<header><h2>Inputs, live</h2><span class="end" id="holding"></span></header><div class="chips" id="fates"></div>
     <ul class="reasons" id="reasons"></ul><ol class="trace" id="trace" tabindex="0" aria-label="Live inputs, newest first"></ol>`);
   const rows = $('#trace', root);
 
@@ -39,7 +39,7 @@ export function mount(root, [group, name], told) {
     const seen = Object.keys(ICONS).filter(fate => fates[fate]).map(fate => [fate, fates[fate]]), ends = [...rules.values()].sort((a, b) => b.n - a.n);
     if (!isHeld && !(drawn.length && rows.matches(':hover'))) drawn = [...list];        // the list under the pointer stands still
     const missed = serial - (drawn[0]?.serial || 0);
-    render($('#held', root), html`${missed ? `${missed} new` : ''}<button type="button" class="chip" id="hold" aria-pressed="${isHeld}">${isHeld ? 'Go on' : 'Hold'}</button>`);
+    render($('#holding', root), html`${missed ? `${missed} new` : ''}<button type="button" class="chip" id="hold" aria-pressed="${isHeld}">${isHeld ? 'Go on' : 'Hold'}</button>`);
     render($('#fates', root), html`${[['', all], ...seen].map(([fate, n]) => html`<button type="button" class="chip" data-fate="${fate}" aria-pressed="${fate === only}">
       ${fate ? icon(ICONS[fate]) : ''}${fate ? word(fate) : 'all'} <b>${count(n)}</b></button>`)}${onlyLine
       ? html`<button type="button" class="chip" id="line" aria-pressed="true" title="Show all lines again">line ${onlyLine}</button>` : ''}`);

@@ -3,11 +3,15 @@ import { html, icon, plural } from './dom.js';
 import { send } from './api.js';
 import { ICONS, sentence } from './trace.js';
 
-// A line is a topic, a blank and a payload.
+// A line is a topic, a blank and a payload. Either may be a string as JSON writes it, behind a backslash: \"hall 2/oven".
+const QUOTED = /^\\("(?:[^"\\\0-\x1f]|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*")/;
+const quoted = text => `\\${JSON.stringify(text)}`;
 const parse = lines => lines.split('\n').map(l => l.trim()).filter(Boolean).map(l => {
-  const [topic] = l.split(/\s/, 1);
-  return { topic, payload: l.slice(topic.length).trim() };
+  const [head, topic] = QUOTED.exec(l) || l.split(/\s/, 1), rest = l.slice(head.length).trim(), [whole, payload] = QUOTED.exec(rest) || [];
+  return { topic: topic ? JSON.parse(topic) : head, payload: whole === rest ? JSON.parse(payload) : rest };
 });
+const line = ({ topic, payload }) =>
+  `${/\s|^\\/.test(topic) ? quoted(topic) : topic} ${/[\r\n]|^[\s\\]|\s$/.test(payload) ? quoted(payload) : payload}`;
 
 // `events`: a list, or "live". Returns [{ topic, payload, now, before }] with lists of results; `before` undefined: no program to compare with.
 async function run(source, against, events) {
@@ -20,7 +24,7 @@ async function run(source, against, events) {
 }
 export const tried = async (source, against, lines) => (lines.trim() ? run(source, against, parse(lines)) : []);
 // The next inputs of the pipeline that runs, as such lines.
-export const live = async (source, against) => (await run(source, against, 'live')).map(t => `${t.topic} ${t.payload.replace(/[\r\n]+/g, ' ')}`).join('\n');
+export const live = async (source, against) => (await run(source, against, 'live')).map(line).join('\n');
 
 // A payload is told only if it is another one than came in.
 const one = (r, payload) => `${sentence(r)}${r.payloads.filter(p => p !== payload).map(p => ` ${p}`)}`;

@@ -45,6 +45,8 @@ bool topic_filter_covers(struct text filter, struct text other)
 bool topic_filters_meet(struct text a, struct text b)
 {
     bool a_goes_on = true, b_goes_on = true;
+    for (size_t i = 0; i < a.length && i < b.length && a.data[i] != '+' && a.data[i] != '#' && b.data[i] != '+' && b.data[i] != '#'; i++)
+        if (a.data[i] != b.data[i]) return false;          /* most of a million pairs end here */
     if (text_starts_with(a, "$") != text_starts_with(b, "$")) return false;
     while (a_goes_on && b_goes_on) {
         struct text left, right;

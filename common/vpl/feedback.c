@@ -3,6 +3,7 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
+#include "common/base/url.h"
 
 struct node {                 /* a stream, and who takes what it passes on or publishes */
     uint32_t program;         /* index into programs */
@@ -133,13 +134,26 @@ static struct text param_of(const struct program_connector *connector, const cha
     return otherwise;
 }
 
+/* Passwords have no say: else whoever may have a program compiled could try them out by this warning. */
+static bool is_same_url(struct text a, struct text b)
+{
+    for (size_t in_a = 0, in_b = 0;;) {
+        struct text of_a = url_secret(a, in_a), of_b = url_secret(b, in_b);
+        size_t a_end = of_a.length == 0 ? a.length : (size_t)(of_a.data - a.data), b_end = of_b.length == 0 ? b.length : (size_t)(of_b.data - b.data);
+        if (!text_equal(text_slice(a.data + in_a, a_end - in_a), text_slice(b.data + in_b, b_end - in_b))) return false;
+        if (of_a.length == 0 || of_b.length == 0) return of_a.length == of_b.length;
+        in_a = a_end + of_a.length;
+        in_b = b_end + of_b.length;
+    }
+}
+
 /* Connectors of one name may be those of two programs; those of the cluster are the same. */
 static bool is_same_broker(const struct program_connector *a, const struct program_connector *b)
 {
     if (a == b || (a->is_external && b->is_external && text_equal(a->name, b->name))) return true;
     struct text url = param_of(a, "url", TEXT("")), host = param_of(a, "host", TEXT(""));
     if (url.length == 0 && host.length == 0) return false;
-    return text_equal(a->kind, b->kind) && text_equal(url, param_of(b, "url", TEXT(""))) && text_equal(host, param_of(b, "host", TEXT("")))
+    return text_equal(a->kind, b->kind) && is_same_url(url, param_of(b, "url", TEXT(""))) && text_equal(host, param_of(b, "host", TEXT("")))
         && text_equal(param_of(a, "port", TEXT("1883")), param_of(b, "port", TEXT("1883")));
 }
 
@@ -174,8 +188,8 @@ static bool add_sources(struct graph *graph, uint32_t program, const struct prog
     graph->steps += type->feeds_count;
     for (uint32_t i = 0; i < type->feeds_count; i++) {
         const struct program_input *input = &p->streams[type->feeds[i].stream].inputs[type->feeds[i].input];
-        if (input->kind != PROGRAM_INPUT_FROM || !is_same_broker(&p->connectors[input->from.connector], sent->connector)) continue;
-        if (!topic_filters_meet(input->from.topic, sent->filter)) continue;
+        if (input->kind != PROGRAM_INPUT_FROM || !topic_filters_meet(input->from.topic, sent->filter)) continue;
+        if (!is_same_broker(&p->connectors[input->from.connector], sent->connector)) continue;
         *has_come = true;
         if (!is_type && input->from.naming == PROGRAM_NAMED_AS_USUAL && !input->from.is_value) continue;
         is_taken = true;

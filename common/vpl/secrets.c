@@ -199,7 +199,7 @@ static void append_string(struct text_builder *out, struct text value)
     text_append_char(out, '"');
 }
 
-static void append_shown(struct text_builder *out, struct text source, bool with_comments)
+static void append_shown(struct text_builder *out, struct text source, bool with_comments, bool has_stand_ins)
 {
     OWNED(scan) scan;
     size_t copied = 0;
@@ -207,7 +207,10 @@ static void append_shown(struct text_builder *out, struct text source, bool with
     for (uint32_t i = 0; i < scan.tokens.count; i++) {
         if (scan.shown[i].length == 0) continue;
         text_append(out, text_slice(source.data + copied, scan.tokens.items[i].from - copied));
+        size_t begin = out->length;
         append_string(out, scan.shown[i]);
+        for (char *mask; has_stand_ins && (mask = memmem(out->data + begin, out->length - begin, CONNECTOR_MASK, strlen(CONNECTOR_MASK))) != NULL;)
+            memset(mask, 'x', strlen(CONNECTOR_MASK));
         copied = scan.tokens.items[i].to;
     }
     text_append(out, text_slice(source.data + copied, source.length - copied));
@@ -217,8 +220,8 @@ static void append_shown(struct text_builder *out, struct text source, bool with
 void vpl_append_shown(struct text_builder *out, struct text source)
 {
     OWNED(text_builder) program = { 0 };
-    append_shown(&program, source, false);
-    append_shown(out, text_builder_view(&program), true);
+    append_shown(&program, source, false, false);
+    append_shown(out, text_builder_view(&program), true, false);
 }
 
 static struct text declaration_text(const struct scan *scan, uint32_t at)
@@ -249,6 +252,13 @@ void vpl_append_restored(struct text_builder *out, struct text source, struct te
         copied = declaration->to;
     }
     text_append(out, text_slice(source.data + copied, source.length - copied));
+}
+
+void vpl_append_stood_in(struct text_builder *out, struct text source, struct text stored)
+{
+    OWNED(text_builder) stand_ins = { 0 };
+    append_shown(&stand_ins, stored, false, true);
+    vpl_append_restored(out, source, text_builder_view(&stand_ins));
 }
 
 bool vpl_lacks_secrets(struct text source)

@@ -9,5 +9,7 @@ void vpl_append_shown(struct text_builder *out, struct text source);
  * word for word as it was shown, and by itself alone. Any other "***" stays, and the compiler refuses it where it would be a password (E034): who may write
  * programs may use the connectors, not read their passwords. */
 void vpl_append_restored(struct text_builder *out, struct text source, struct text stored);
+/* The same with "xxx" for each password: for a program that is only compiled. Its diagnostics stand where they do in `source`, and tell no length. */
+void vpl_append_stood_in(struct text_builder *out, struct text source, struct text stored);
 /* Is there a parameter that is "***"? */
 bool vpl_lacks_secrets(struct text source);

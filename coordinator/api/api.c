@@ -100,7 +100,7 @@ static bool is_query_ok(struct request *req)
     return rc == 0;
 }
 
-static bool read_body(struct request *req)
+bool api_read_body(struct request *req)
 {
     unsigned flags = req->handler->flags;
     if ((flags & (ROUTE_BODY | ROUTE_BODY_OPTIONAL)) == 0) return true;
@@ -132,7 +132,8 @@ static void on_request(void *self, struct http_request *http)
         request_free(req);
         return;
     }
-    if (find_route(req) && is_rate_ok(req) && is_key_ok(req) && is_query_ok(req) && read_body(req) && request_take_key(req)) request_start(req);
+    if (!find_route(req) || !is_rate_ok(req) || !is_key_ok(req) || !is_query_ok(req)) return;
+    if ((request_waits_for_share(req) || api_read_body(req)) && request_take_key(req)) request_start(req);
 }
 
 static void on_gone(void *self, struct http_request *http)

@@ -70,7 +70,9 @@ void api_scaling_tick(struct api *api, uint64_t now_ms);
 bool api_is_idle(const struct api *api);
 
 /* ---- for the handlers ---- */
-/* Runs the handler of req in a copy of the process, as a trial is run, and sends its answer. */
+/* Fills req->body, if its route has one. False: req is answered. */
+bool api_read_body(struct request *req);
+/* Reads the body and runs the handler of req in a copy of the process, as a trial is run, and sends its answer. */
 void api_handle_in_copy(struct request *req);
 /* Sends what is new to the readers of /events/stream. */
 void api_events_stream_wake(struct api *api);

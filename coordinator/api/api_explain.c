@@ -203,17 +203,18 @@ void api_respond_dry_run(struct request *req, struct spec *spec, const struct gr
     request_respond_json(req, 200);
 }
 
-/* What differs in passwords alone is the same: else a viewer could try them out. */
+/* What differs in passwords alone is the same: else a viewer could try them out. Where more differs, they are not put in. */
 static void level_secrets(struct spec *spec, const struct group *group)
 {
     for (uint32_t i = 0; group != NULL && i < spec->pipelines.count; i++) {
         struct spec_pipeline *pipeline = &spec->pipelines.items[i];
         const struct spec_pipeline *stored = spec_pipeline_find(group->spec, text_of(pipeline->name));
-        OWNED(text_builder) sent = { 0 }, shown = { 0 };
+        OWNED(text_builder) sent = { 0 }, shown = { 0 }, stood_in = { 0 };
         if (stored == NULL) continue;
         vpl_append_shown(&sent, text_of(pipeline->source));
         vpl_append_shown(&shown, text_of(stored->source));
-        if (text_equal(text_builder_view(&sent), text_builder_view(&shown))) mem_replace(&pipeline->source, stored->source);
+        vpl_append_stood_in(&stood_in, text_of(pipeline->source), text_of(stored->source));
+        mem_replace(&pipeline->source, text_equal(text_builder_view(&sent), text_builder_view(&shown)) ? stored->source : text_builder_cstr(&stood_in));
     }
 }
 
@@ -222,8 +223,8 @@ void api_explain(struct request *req)
     struct spec *spec = api_read_spec(req, NULL);
     if (spec == NULL) return;
     const struct group *group = control_group(backend_control(req->backend), spec->name);
-    api_restore_secrets(spec, group);
     if (req->role < API_ROLE_OPERATOR) level_secrets(spec, group);
+    else api_restore_secrets(spec, group);
     api_respond_dry_run(req, spec, group);
     spec_free(spec);
 }

@@ -39,7 +39,7 @@ void api_validate(struct request *req)
     struct against against;
     struct text source;
     if (!api_body_text(req, "source", &source) || !read_against(req, &against)) return;
-    if (against.pipeline != NULL) vpl_append_restored(&restored, source, text_of(against.pipeline->source));
+    if (against.pipeline != NULL) vpl_append_stood_in(&restored, source, text_of(against.pipeline->source));
     compile_validate(request_json(req)->out, backend_control(req->backend), against.pipeline != NULL ? text_builder_view(&restored) : source);
     request_respond_json(req, 200);
 }
@@ -139,7 +139,7 @@ static void handle_here(void *arg, struct bytes_buffer *answer)
 {
     struct request *req = arg;
     req->copied_answer = answer;
-    req->handler->handle(req);
+    if (api_read_body(req)) req->handler->handle(req);
 }
 
 void api_handle_in_copy(struct request *req)
@@ -249,6 +249,7 @@ static bool read_messages(struct request *req, const struct json *events)
     for (const struct json *e = is_good ? json_first(events) : NULL; e != NULL && is_good; e = json_next(e)) {
         struct backend_message *message = &t->messages[t->trial.messages_count++];
         is_good = json_as_text(json_get(e, "topic"), &message->topic) == 0 && json_as_text(json_get(e, "payload"), &message->payload) == 0;
+        if (is_good) *message = (struct backend_message){ arena_text(&req->arena, message->topic), arena_text(&req->arena, message->payload) };
     }
     if (!is_good)
         request_fail(req, 400, "invalid_request", "events must be \"live\", or 1 to %u of {\"topic\":\"..\",\"payload\":\"..\"}", LIMIT_TRIAL_EVENTS_MAX);
@@ -267,6 +268,11 @@ void api_trial(struct request *req)
     }
     t->trial.messages = t->messages;
     t->trial.seconds = req->role < API_ROLE_OPERATOR ? LIMIT_TRIAL_VIEWER_S : LIMIT_TRIAL_S;
-    if (strcmp(json_text_or(req->body, "events", ""), "live") == 0) take_live(req, against);
-    else if (read_messages(req, json_get(req->body, "events"))) (void)poll_turn(req, false);
+    t->trial.source = arena_text(&req->arena, t->trial.source);
+    bool is_live = strcmp(json_text_or(req->body, "events", ""), "live") == 0;
+    if (!is_live && !read_messages(req, json_get(req->body, "events"))) return;
+    json_free(req->body);                                  /* it may have to wait, and a tree can be ten times its text */
+    req->body = NULL;
+    if (is_live) take_live(req, against);
+    else (void)poll_turn(req, false);
 }

@@ -617,17 +617,22 @@ static bool poll_share(struct request *req, bool is_late)
         request_retry(req, ahead_ms - allowed_ms, req->started_us / 1000 + LIMIT_READERS_WAIT_MS, poll_share);
     } else {
         if ((req->handler->flags & ROUTE_COMPILES) != 0) api_handle_in_copy(req);
-        else req->handler->handle(req);
+        else if (api_read_body(req)) req->handler->handle(req);
         uint64_t took_us = clock_monotonic_ns() / 1000 - began_us;
         *even_us = (*even_us > began_us ? *even_us : began_us) + READERS_SHARE * (took_us < READ_COUNTED_US_MAX ? took_us : READ_COUNTED_US_MAX);
     }
     return true;
 }
 
+bool request_waits_for_share(const struct request *req)
+{
+    return req->role < API_ROLE_OPERATOR && (req->handler->flags & (ROUTE_UNLIMITED | ROUTE_WRITE)) == 0;
+}
+
 static void handle_read(struct request *req)
 {
-    if (req->role >= API_ROLE_OPERATOR || (req->handler->flags & ROUTE_UNLIMITED) != 0) req->handler->handle(req);
-    else (void)poll_share(req, false);
+    if (request_waits_for_share(req)) (void)poll_share(req, false);
+    else req->handler->handle(req);
 }
 
 /* Of a consistent read: the leader's state after it. */

@@ -103,6 +103,8 @@ struct request {
 struct request *request_new(struct api *api, struct http_request *http);
 /* False: the idempotency-key is malformed and req is answered with 400. */
 bool request_take_key(struct request *req);
+/* Of somebody who may not write: nothing is done for it before its turn, and its body is not read. */
+bool request_waits_for_share(const struct request *req);
 /* To the handler: here, after a look at whoever leads if the route needs it, or on the leader. */
 void request_start(struct request *req);
 void request_free(struct request *req);                             /* unanswered ones at the end of the process */

@@ -95,3 +95,15 @@ def test_a_viewer_cannot_try_passwords_out(keyed):
     assert viewer.post("explain", spec("g", source=edited)).json["pipelines"][0]["change"] == "program"
     assert [viewer.post("validate", {"source": edited, "against": against}).json["valid"] for against in (None, "g/px")] == [False, True]
     is_error(viewer.request("PUT", "pipeline-groups/g?dry_run=true", spec("g")), 403, "forbidden")
+
+
+def test_diagnostics_tell_nothing_of_passwords(keyed):
+    operator, viewer = (Api(keyed.coordinators[0].url, key) for key in ("k-op", "k-view"))
+    keyed.add_mqtt_connector(url="mqtt://u:s3cret@127.0.0.1:9")
+    circle = 'connector own = mqtt(url: "mqtt://u:{}@127.0.0.1:{}")\nstream A = B.from(mq, topic: "a").to(own, topic: "a")'
+    told = [[d["code"] for d in viewer.post("validate", {"source": circle.format(*url)}).json["diagnostics"]] for url in (("s3cret", 9), ("no", 9), ("no", 8))]
+    assert told == [["W040"], ["W040"], []]
+    assert operator.put("pipeline-groups/g?wait=0", spec("g", source=OWN)).status == 201
+    wrong = OWN.replace('s3cret")', '***") $')
+    for answer in viewer.post("validate", {"source": wrong, "against": "g/px"}), viewer.post("explain", spec("g", source=wrong)):
+        assert [d["column"] for d in answer.json["diagnostics"]] == [wrong.index("$") + 1]

@@ -13,6 +13,16 @@ def group(count, source):
     return {"name": "g", "pipelines": [{"name": f"p{n}", "source": source} for n in range(count)]}
 
 
+def answered_before_an_operator(coordinator, sockets, last_bytes):
+    for one in sockets:
+        one.sendall(last_bytes)
+    assert coordinator.api.get("summary").status == 200
+    answered = select.select(sockets, [], [], 0)[0]
+    for one in sockets:
+        one.close()
+    return len(answered)
+
+
 def test_a_viewers_programs_are_compiled_beside_the_loop(keyed):
     operator, viewer = (Api(keyed.coordinators[0].url, key) for key in ("k-op", "k-view"))
     keyed.add_mqtt_connector(url="mqtt://127.0.0.1:9")
@@ -40,11 +50,18 @@ def test_a_flood_of_reads_lets_others_pass(keyed):
     for path, key in ("pipeline-groups", "k-view"), ("prometheus", ""):
         sockets = [socket.create_connection(("127.0.0.1", coordinator.port), 60) for _ in range(200)]
         assert coordinator.api.get("/livez").status == 200                 # so they are accepted
-        for one in sockets:
-            one.sendall(f"GET /api/v1/cluster/{path} HTTP/1.1\r\nhost: c\r\naccept-encoding: gzip\r\nx-api-key: {key}\r\n\r\n".encode())
-        assert coordinator.api.get("summary").status == 200
-        answered = select.select(sockets, [], [], 0)[0]
-        for one in sockets:
-            one.close()
-        assert len(answered) < len(sockets)
+        request = f"GET /api/v1/cluster/{path} HTTP/1.1\r\nhost: c\r\naccept-encoding: gzip\r\nx-api-key: {key}\r\n\r\n"
+        assert answered_before_an_operator(coordinator, sockets, request.encode()) < len(sockets)
     assert Api(coordinator.url, "k-view").get("summary").status == 200
+
+
+def test_a_flood_of_bodies_lets_others_pass(keyed):
+    """Reading a body is a part of the share."""
+    coordinator, body = keyed.coordinators[0], b'{"source":"x","a":[' + b"1," * 200_000 + b"}"
+    sockets = [socket.create_connection(("127.0.0.1", coordinator.port), 60) for _ in range(200)]
+    for one in sockets:
+        one.sendall(f"POST /api/v1/cluster/trial HTTP/1.1\r\nhost: c\r\nx-api-key: k-view\r\ncontent-type: application/json\r\n"
+                    f"content-length: {len(body) + 1}\r\n\r\n".encode() + body)
+    for _ in range(20):                  # so it has taken them in
+        assert coordinator.api.get("/livez").status == 200
+    assert answered_before_an_operator(coordinator, sockets, b"}") < len(sockets)

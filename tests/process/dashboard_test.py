@@ -160,6 +160,9 @@ def test_windows_that_died_and_outputs_that_nobody_has_are_lost(page):
         page.wait_text("1 pipeline began anew", ".verdict")
         page.wait_text("3 events lost", "h1")                             # also when the one that counted them is gone
         assert "No input lost" not in page.text(".verdict")
+        page.run("location.hash = '#/events'")
+        why = re.search(r"began anew: (.{12})", page.wait_text("began anew: ", "main"))[1]
+        assert page.text("main").count(why) == 1
 
 
 @pytest.mark.parametrize("screen, sees", [("pipelines", "filters/p3"), ("p/filters/p0", "where(temperature > 50.0)"), ("deploy/filters/p0", "same as what runs"),
@@ -235,6 +238,22 @@ def test_events_are_tried_before_a_change_is_deployed(deployed, page):
     assert page.problems == []
 
 
+def test_live_inputs_are_tried_as_they_came(single, page):
+    """Blanks in a topic, and lines in a payload."""
+    program = 'stream S = R.from(mq, topic: "hall 2/+").where(t > 50).to(mq, topic: "out")'
+    assert single.api().put("pipeline-groups/blanks", {"pipelines": [{"name": "p", "source": program}]}).taken()
+    page.open(f"{single.coordinators[0].url}/ui/#/deploy/blanks/p")
+    page.wait_text("same as what runs")
+    source = Source(single.broker.port, [])
+
+    def publish_until_taken():
+        page.run("document.querySelector('#events').value || document.querySelector('#take').click()")
+        source.client.publish("hall 2/oven 1", '{\n "t": 7\n}\n', qos=1).wait_for_publish(10)
+        return page.text(".tried")
+    assert "no: t > 50 is false (t = 7)" in wait_until(publish_until_taken, 60, "live inputs to be tried")
+    source.close()
+
+
 def test_inputs_are_shown_with_what_stops_them(single, page):
     deploy_filters(single, 1)
     page.open(f"{single.coordinators[0].url}/ui/#/p/filters/p0")
@@ -293,7 +312,7 @@ def test_a_trace_goes_along_with_its_pipeline_and_stands_still_under_the_pointer
         source = Source(cluster.broker.port, [])
         source.client.publish("in/0", '{"event_type":"Heartbeat"}', qos=1).wait_for_publish(10)
         source.close()
-        page.wait_text("1 new", "#held")
+        page.wait_text("1 new", "#holding")
         assert "Heartbeat" not in page.text("#trace")
         page("Input.dispatchMouseEvent", type="mouseMoved", x=1, y=1)
         page.wait_text("not taken: its type is Heartbeat, no stream names it", "#trace")
@@ -320,6 +339,8 @@ def test_a_group_shows_its_versions_and_goes_back_after_saying_what_will_happen(
     page.wait_text("Version 1 is back as version 3, running", "#head")
     page.wait_text("rollback by anonymous", "#versions")
     assert api.get("pipeline-groups/versions").json["sources"]["hot"] == hot
+    page.run("location.hash = '#/events'")
+    page.wait_text("Group versions went back to an earlier version", "main")
     assert page.problems == []
 
 
@@ -572,6 +593,7 @@ def test_a_screen_reader_finds_its_way_through_a_plant_in_trouble(plant, page):
             wait_until(lambda s=sight: s in page.text("#try") or page.run("document.querySelector('#take').click()"), 120, "live inputs to be tried", every=0.5)
         page.wait_text(sight, "main")
         assert page.faint_texts() == [], screen
+        assert page.run("[...document.querySelectorAll('[id]')].filter(e => document.getElementById(e.id) !== e).map(e => e.id)") == [], screen
         parts = spoken(page, screen)
         levels = [level for role, _, level in parts if role == "heading"]
         assert levels[0] == 1 and levels.count(1) == 1 and all(after <= before + 1 for before, after in zip(levels, levels[1:])), (screen, levels)
