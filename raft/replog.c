@@ -456,11 +456,13 @@ static void *heap_malloc(void *data, size_t size) { return (void)data, calloc(1,
 static void heap_free(void *data, void *memory) { (void)data, free(memory); }
 static void *heap_calloc(void *data, size_t count, size_t size) { return (void)data, calloc(count, size); }
 static void *heap_realloc(void *data, void *memory, size_t size) { return (void)data, realloc(memory, size); }
+static void *heap_aligned(void *data, size_t alignment, size_t size) { return (void)data, aligned_alloc(alignment, size); }
+static void heap_aligned_free(void *data, size_t alignment, void *memory) { (void)data, (void)alignment, free(memory); }
 
-/* Before main: a data directory is also written without a log that is open. Only libraft's own disk and network take aligned memory. */
+/* Before main: a data directory is also written without a log that is open. */
 __attribute__((constructor)) static void zero_the_heap(void)
 {
-    static struct raft_heap heap = { .malloc = heap_malloc, .free = heap_free, .calloc = heap_calloc, .realloc = heap_realloc };
+    static struct raft_heap heap = { NULL, heap_malloc, heap_free, heap_calloc, heap_realloc, heap_aligned, heap_aligned_free };
     raft_heap_set(&heap);
 }
 

@@ -105,7 +105,7 @@ static void on_tried(void *arg, struct text answer)
     else if (answer.length > 0)
         respond(req, answer);
     else if (t->trial.instead != NULL)
-        request_fail(req, 422, "invalid_spec", "Compiling was stopped: it took %u s, or more memory than a viewer may. Send less, or use the key of an operator",
+        request_fail(req, 422, "invalid_spec", "Compiling was stopped: it took %u s, or more memory than a viewer may. Send less, or use an operator's key",
                      t->trial.seconds);
     else
         request_fail(req, 422, "invalid_events", "The trial was stopped: it took %u s, or more memory than it may. Try fewer events", t->trial.seconds);

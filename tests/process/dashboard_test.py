@@ -240,6 +240,7 @@ def test_events_are_tried_before_a_change_is_deployed(deployed, page):
 
 def test_live_inputs_are_tried_as_they_came(single, page):
     """Blanks in a topic, and lines in a payload."""
+    single.add_mqtt_connector()
     program = 'stream S = R.from(mq, topic: "hall 2/+").where(t > 50).to(mq, topic: "out")'
     assert single.api().put("pipeline-groups/blanks", {"pipelines": [{"name": "p", "source": program}]}).taken()
     page.open(f"{single.coordinators[0].url}/ui/#/deploy/blanks/p")
