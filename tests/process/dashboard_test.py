@@ -160,9 +160,7 @@ def test_windows_that_died_and_outputs_that_nobody_has_are_lost(page):
         page.wait_text("1 pipeline began anew", ".verdict")
         page.wait_text("3 events lost", "h1")                             # also when the one that counted them is gone
         assert "No input lost" not in page.text(".verdict")
-        page.run("location.hash = '#/events'")
-        why = re.search(r"began anew: (.{12})", page.wait_text("began anew: ", "main"))[1]
-        assert page.text("main").count(why) == 1
+        assert page.wait_text("g/w began anew", "main").count("the worker that had it is gone") == 1
 
 
 @pytest.mark.parametrize("screen, sees", [("pipelines", "filters/p3"), ("p/filters/p0", "where(temperature > 50.0)"), ("deploy/filters/p0", "same as what runs"),
