@@ -1,7 +1,9 @@
 #include "common/vpl/feedback.h"
 
+#include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
+#include "common/base/url.h"
 
 struct node {                 /* a stream, and who takes what it passes on or publishes */
     uint32_t program;         /* index into programs */
@@ -19,12 +21,18 @@ struct graph {
     uint32_t *first;          /* node of each program's first stream */
     struct node *nodes;
     uint32_t nodes_count;
+    uint64_t steps;           /* sources and takers looked at */
 };
 
 struct takers {
     uint32_t *items;
     uint32_t count;
 };
+
+static bool is_spent(const struct graph *graph)
+{
+    return graph->steps >= LIMIT_FEEDBACK_STEPS_MAX;
+}
 
 /* ---- what is published ---------------------------------------------------------------------------------------------- */
 
@@ -126,13 +134,26 @@ static struct text param_of(const struct program_connector *connector, const cha
     return otherwise;
 }
 
+/* Passwords have no say: else whoever may have a program compiled could try them out by this warning. */
+static bool is_same_url(struct text a, struct text b)
+{
+    for (size_t in_a = 0, in_b = 0;;) {
+        struct text of_a = url_secret(a, in_a), of_b = url_secret(b, in_b);
+        size_t a_end = of_a.length == 0 ? a.length : (size_t)(of_a.data - a.data), b_end = of_b.length == 0 ? b.length : (size_t)(of_b.data - b.data);
+        if (!text_equal(text_slice(a.data + in_a, a_end - in_a), text_slice(b.data + in_b, b_end - in_b))) return false;
+        if (of_a.length == 0 || of_b.length == 0) return of_a.length == of_b.length;
+        in_a = a_end + of_a.length;
+        in_b = b_end + of_b.length;
+    }
+}
+
 /* Connectors of one name may be those of two programs; those of the cluster are the same. */
 static bool is_same_broker(const struct program_connector *a, const struct program_connector *b)
 {
     if (a == b || (a->is_external && b->is_external && text_equal(a->name, b->name))) return true;
     struct text url = param_of(a, "url", TEXT("")), host = param_of(a, "host", TEXT(""));
     if (url.length == 0 && host.length == 0) return false;
-    return text_equal(a->kind, b->kind) && text_equal(url, param_of(b, "url", TEXT(""))) && text_equal(host, param_of(b, "host", TEXT("")))
+    return text_equal(a->kind, b->kind) && is_same_url(url, param_of(b, "url", TEXT(""))) && text_equal(host, param_of(b, "host", TEXT("")))
         && text_equal(param_of(a, "port", TEXT("1883")), param_of(b, "port", TEXT("1883")));
 }
 
@@ -142,8 +163,9 @@ static void add_taker(struct takers *takers, uint32_t node)
     takers->items[takers->count++] = node;
 }
 
-static void add_feeds(const struct graph *graph, uint32_t program, const struct program_type *type, struct takers *takers)
+static void add_feeds(struct graph *graph, uint32_t program, const struct program_type *type, struct takers *takers)
 {
+    graph->steps += type->feeds_count;
     for (uint32_t i = 0; i < type->feeds_count; i++) {
         const struct program_stream *stream = &graph->programs[program]->streams[type->feeds[i].stream];
         bool is_taken = stream->inputs[type->feeds[i].input].kind == PROGRAM_INPUT_TYPE && !program_brings_rows(stream, type->feeds[i].input);
@@ -158,15 +180,16 @@ struct publication {
 };
 
 /* Sources of this type that take it; *has_come: a subscription of the program receives it, whatever its type. */
-static bool add_sources(const struct graph *graph, uint32_t program, const struct program_type *type, const struct publication *sent,
+static bool add_sources(struct graph *graph, uint32_t program, const struct program_type *type, const struct publication *sent,
                         struct takers *takers, bool *has_come)
 {
     const struct program *p = graph->programs[program];
     bool is_taken = false, is_type = sent->type.length == 0 || text_equal(sent->type, type->name);
+    graph->steps += type->feeds_count;
     for (uint32_t i = 0; i < type->feeds_count; i++) {
         const struct program_input *input = &p->streams[type->feeds[i].stream].inputs[type->feeds[i].input];
-        if (input->kind != PROGRAM_INPUT_FROM || !is_same_broker(&p->connectors[input->from.connector], sent->connector)) continue;
-        if (!topic_filters_meet(input->from.topic, sent->filter)) continue;
+        if (input->kind != PROGRAM_INPUT_FROM || !topic_filters_meet(input->from.topic, sent->filter)) continue;
+        if (!is_same_broker(&p->connectors[input->from.connector], sent->connector)) continue;
         *has_come = true;
         if (!is_type && input->from.naming == PROGRAM_NAMED_AS_USUAL && !input->from.is_value) continue;
         is_taken = true;
@@ -175,9 +198,9 @@ static bool add_sources(const struct graph *graph, uint32_t program, const struc
     return is_taken;
 }
 
-static void add_receivers(const struct graph *graph, const struct publication *sent, struct takers *takers)
+static void add_receivers(struct graph *graph, const struct publication *sent, struct takers *takers)
 {
-    for (uint32_t i = 0; i < graph->programs_count; i++) {
+    for (uint32_t i = 0; i < graph->programs_count && !is_spent(graph); i++) {
         const struct program *p = graph->programs[i];
         bool has_come = false;
         for (uint32_t t = 0; t < p->types_count; t++)
@@ -187,7 +210,7 @@ static void add_receivers(const struct graph *graph, const struct publication *s
     }
 }
 
-static struct takers takers_of_sink(const struct graph *graph, const struct node *node, uint32_t at)
+static struct takers takers_of_sink(struct graph *graph, const struct node *node, uint32_t at)
 {
     const struct program_sink *sink = &node->stream->operators[at].sink;
     struct takers takers = { 0 };
@@ -240,11 +263,12 @@ static bool leads_to(struct graph *graph, uint32_t from, uint32_t goal, uint32_t
     uint32_t open_count = 0;
     if (graph->nodes[from].seen != goal + 1) open[open_count++] = from;
     graph->nodes[from].seen = goal + 1;
-    while (open_count > 0) {
+    while (open_count > 0 && !is_spent(graph)) {
         uint32_t at = open[--open_count];
         struct node *node = &graph->nodes[at];
         if (at == goal) return true;
         if (!node->has_takers) find_takers(graph, at);
+        graph->steps += node->takers_count;
         for (uint32_t i = 0; i < node->takers_count; i++) {
             if (graph->nodes[node->takers[i]].seen == goal + 1) continue;
             graph->nodes[node->takers[i]].seen = goal + 1;
@@ -290,7 +314,7 @@ uint32_t feedback_find(const struct program *const *programs, uint32_t own_count
     struct graph graph = graph_of(programs, programs_count);
     uint32_t *open = mem_zalloc_array(graph.nodes_count + 1, sizeof *open), found = 0;
     uint32_t end = own_count < programs_count ? graph.first[own_count] : graph.nodes_count;
-    for (uint32_t i = 0; i < end && found < max; i++) found += comes_back(&graph, i, open, &out[found]);
+    for (uint32_t i = 0; i < end && found < max && !is_spent(&graph); i++) found += comes_back(&graph, i, open, &out[found]);
     for (uint32_t i = 0; i < graph.nodes_count; i++) free(graph.nodes[i].takers);
     free(graph.nodes);
     free(graph.first);

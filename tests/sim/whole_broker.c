@@ -223,7 +223,7 @@ static uint8_t on_mark(struct whole_broker *b, bool is_added, uint8_t letter)
 static void on_marks(struct client *client, bool is_added, struct bytes body)
 {
     struct whole_broker *b = client->broker;
-    uint8_t answer[32] = { (is_added ? MQTT_SUBACK : MQTT_UNSUBACK) << 4, 3, body.data[0], body.data[1], 0 };
+    uint8_t answer[32] = { is_added ? MQTT_SUBACK << 4 : MQTT_UNSUBACK << 4, 3, body.data[0], body.data[1], 0 };
     uint32_t count = 0;
     for (size_t at = 3; at < body.length; at += 2u + body.data[at + 1] + is_added)
         answer[5 + count++] = on_mark(b, is_added, body.data[at + 1 + body.data[at + 1]]);
