@@ -44,7 +44,7 @@ ONLY_FILES = {("cli", "coordinator"): {"coordinator/node.h", "coordinator/option
               ("coordinator/sessions", "raft"): {"raft/status.h"},
               ("coordinator", "worker/engine"): {"worker/engine/explanation.h"},
               ("worker/api", "worker/host"): {"worker/host/host.h"},
-              ("worker/engine", "common/vpl"): {"common/vpl/program.h", "common/vpl/opcodes.def", "common/vpl/builtins.def",
+              ("worker/engine", "common/vpl"): {"common/vpl/program.h", "common/vpl/program_key.h", "common/vpl/opcodes.def", "common/vpl/builtins.def",
                                                 "common/vpl/operators.def", "common/vpl/aggregates.def", "common/vpl/builtin_aliases.def"}}
 # Foreign headers and the only folders that may see them.
 FOREIGN = {

@@ -25,7 +25,8 @@ void event_time_open(struct pipeline *p)
     time->lateness_ms = lateness_ms;
     time->target_ms = INT64_MIN;
     time->room = (struct stage){ .class = &waiting_class, .stream = WORK_NOBODY };
-    store_init(&time->room.store, &(struct store_form){ .head = { .values = WAITING_VALUES }, .cells_max = UINT32_MAX }, p->options.seed);
+    store_init(&time->room.store, &(struct store_form){ .head = { .values = WAITING_VALUES }, .is_numbered = true, .cells_max = UINT32_MAX },
+               p->options.seed);
     p->event_time = time;
 }
 void event_time_close(struct pipeline *p)
@@ -76,6 +77,11 @@ static struct arrival arrival_of(struct pipeline *p, const struct cell *cell)
     for (uint32_t i = 0; i < WAITING_TOPIC; i++) texts[i] = value_text(held_get(&cell->head[i], &p->vm.work));
     bool is_whole = cell->head[WAITING_PAYLOAD].kind == VALUE_NULL;
     return (struct arrival){ .source = texts[WAITING_SOURCE], .payload = texts[is_whole ? WAITING_SOURCE : WAITING_PAYLOAD], .type = texts[WAITING_TYPE] };
+}
+void event_time_read_waiting(struct pipeline *p, const struct cell *cell)
+{
+    struct arrival arrival = arrival_of(p, cell);
+    (void)input_can_run_again(p, &arrival);
 }
 /* The payload may be any bytes, if something else was read instead. */
 static bool waiting_check(struct pipeline *p, const struct stage *stage, struct cell *cell)

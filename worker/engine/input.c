@@ -1,5 +1,4 @@
 /* One message: which sources it came through, what events it holds, of which type they are, and who takes them. */
-#include "common/base/partition.h"
 #include "worker/engine/reason.h"
 
 const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = { "malformed_json", "not_an_object", "invalid_utf8", "too_deep",
@@ -40,17 +39,13 @@ __attribute__((noinline)) static bool is_partition_ours(struct pipeline *p, bool
     if (p->options.partition_key == NULL || p->matched_route == PIPELINE_INJECTED) return true;
     if (!is_event) return p->options.replica == 0;
     struct value value = value_of_scan(&p->vm.work, &p->values[p->partition_field]);
-    uint32_t of = 0, replicas = p->options.replicas;
-    if (value.kind == VALUE_STRING) of = partition_of_text(value_text(value), replicas);
-    else if (value.kind == VALUE_INT) of = partition_of_number((double)value.integer, replicas);
-    else if (value.kind == VALUE_FLOAT) of = partition_of_number(value.number, replicas);
-    else if (value.kind == VALUE_BOOL) of = partition_of_bool(value.boolean, replicas);
-    return of == p->options.replica;
+    if (share_of_value(value, p->options.replicas) == p->options.replica) return true;
+    return p->replicas_too > 0 && share_of_value(value, p->replicas_too) == p->options.replica;
 }
 
 void input_reject(struct pipeline *p, uint32_t reason, struct text payload, struct pipeline_result *result)
 {
-    if (p->options.replicas > 1 && !is_partition_ours(p, false)) {
+    if (p->is_shared && !is_partition_ours(p, false)) {
         result->fate = PIPELINE_FILTERED;
         result->is_of_another = true;
         p->counters.events_of_others++;
@@ -403,7 +398,7 @@ static inline void read_original(struct pipeline *p, struct text source, struct 
         return;
     }
     if (p->sequence_field != PROGRAM_NONE) read_number(p, result);
-    if (p->options.replicas > 1 && !is_partition_ours(p, true)) {
+    if (p->is_shared && !is_partition_ours(p, true)) {
         if (p->event_time != NULL) see_time(p, &(struct arrival){ .source = source, .payload = payload });
         result->fate = PIPELINE_FILTERED;
         result->is_of_another = true;
@@ -489,7 +484,9 @@ void pipeline_next(struct pipeline *p, struct pipeline_result *result)
 
 void pipeline_set_replicas(struct pipeline *p, uint32_t replicas)
 {
-    p->options.replicas = replicas;
+    p->options.replicas = replicas & UINT8_MAX;
+    p->replicas_too = replicas >> 8;
+    p->is_shared = replicas > 1 || (replicas == 1 && p->options.replica > 0);
 }
 
 void pipeline_inject(struct pipeline *p, struct text event_type, struct bytes fields, uint64_t now_ms, struct pipeline_result *result)

@@ -1,5 +1,6 @@
 #include "worker/engine/key.h"
 
+#include "common/base/limits.h"
 #include "worker/engine/held.h"
 #include "worker/engine/sort.h"
 
@@ -108,6 +109,43 @@ struct value key_value(struct work *work, struct key key)
     if (v.kind == VALUE_BOOL) return value_bool(key.data[1] != 0);
     if (v.kind != VALUE_NULL) memcpy(&bits, key.data + 1, sizeof bits);
     return (struct value){ .kind = v.kind, .integer = bits };
+}
+
+static bool take_text(struct bytes *in, struct value *out)
+{
+    uint32_t length;
+    struct bytes text;
+    if (!bytes_take(in, &length, sizeof length) || !bytes_cut(in, length, &text)) return false;
+    *out = value_string(text_slice((const char *)text.data, length));
+    return true;
+}
+static bool take_nested(struct bytes *in, struct value *out, uint32_t depth)
+{
+    uint8_t kind, is_true;
+    uint32_t count;
+    struct value part;
+    *out = value_null();
+    if (depth > 2 * LIMIT_PAYLOAD_DEPTH_MAX || !bytes_take(in, &kind, 1)) return false;
+    switch (kind) {
+    case VALUE_NULL: return true;
+    case VALUE_STRING: return take_text(in, out);
+    case VALUE_BOOL:
+        if (!bytes_take(in, &is_true, 1)) return false;
+        *out = value_bool(is_true != 0);
+        return true;
+    case VALUE_ARRAY: case VALUE_MAP:
+        if (!bytes_take(in, &count, sizeof count)) return false;
+        for (; count > 0; count--)
+            if ((kind == VALUE_MAP && !take_text(in, &part)) || !take_nested(in, &part, depth + 1)) return false;
+        return true;
+    default:
+        out->kind = kind;
+        return kind < VALUE_UNSET && bytes_take(in, &out->integer, sizeof out->integer);
+    }
+}
+bool key_take(struct bytes *in, struct value *out)
+{
+    return take_nested(in, out, 0);
 }
 
 bool key_is_good(struct key key)

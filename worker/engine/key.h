@@ -25,6 +25,8 @@ static inline struct key key_of(struct work *work, struct bytes_buffer *memory, 
 }
 /* The value of a key made by key_of, as it was written. Texts are borrowed from it. */
 struct value key_value(struct work *work, struct key key);
+/* Takes what one key_append has written from the front of *in. An array or a map is given as null. False: that is not there. */
+bool key_take(struct bytes *in, struct value *out);
 bool key_is_good(struct key key);              /* read from bytes that somebody else wrote: can key_value take it? */
 
 /* Multiplies to 128 bits and folds them (Wang Yi, wyhash). */

@@ -145,6 +145,7 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
     p->program = program;
     p->options = *options;
     if (p->options.log_lines_per_s_max == 0) p->options.log_lines_per_s_max = LIMIT_LOG_LINES_PER_S;
+    pipeline_set_replicas(p, options->replicas);
     vm_init(&p->vm, program);
     p->vm.topic = &p->matched_topic;
     if (!load_globals(p, why)) {

@@ -67,7 +67,7 @@ struct pipeline_options {
     /* One of several replicas that all get every message of a broker: those whose `partition_key` names another one (partition.h) are
      * filtered. Replica 0 has those without a usable key, the rejected ones too. Injected events are not looked at. */
     const char *partition_key;               /* borrowed; NULL: all messages are ours */
-    uint32_t replica, replicas;              /* 1 or less: all are ours, see also pipeline_set_replicas */
+    uint32_t replica, replicas;              /* 0 replicas: all are ours; replica >= replicas: none is. See also pipeline_set_replicas */
     bool is_replay;                          /* events of another time: how far they are ahead of their arrival says nothing */
     /* Event time may jump by hours, and with it a million windows. After so many outputs the clock stops on its way, and the pipeline is behind
      * until pipeline_advance has brought it on; what comes meanwhile waits. 0: it goes all the way. */
@@ -134,6 +134,7 @@ struct pipeline_result {
 
 /* Among how many the messages from now on were shared out when they were published: that may have been before their number changed. */
 void pipeline_set_replicas(struct pipeline *pipeline, uint32_t replicas);
+#define PIPELINE_EITHER(some, others) ((some) | (others) << 8)               /* for that: ours is what is ours by one of two numbers */
 /* One received message; if it holds several events, the first of them. `route` is its connector, unless pipeline_set_route has said
  * otherwise. `now_ms` is wall time; a value below an earlier one counts as that one. Borrows topic and payload for the call. With
  * PIPELINE_INJECTED the topic is ignored. An input is never an error: see *result. */
@@ -174,6 +175,17 @@ MUST_CHECK int pipeline_read_state(struct pipeline *pipeline, struct bytes state
 
 /* The same for one that runs. ERR_INVALID, ERR_CORRUPT: these bytes are not all of this program, and nothing has changed. */
 MUST_CHECK int pipeline_replace_state(struct pipeline *pipeline, struct bytes state);
+
+/* Another number of replicas: a new pipeline takes what is its own from the state that each replica of before had behind the same input, one after the other.
+ * `forgotten` as above, also for streams whose keys do not show the partition key. ERR_CONFLICT: the state holds values of another replica, or is of another
+ * number of them. After any error the pipeline remembers nothing. */
+struct pipeline_share {
+    uint32_t replica, replicas;
+};
+MUST_CHECK int pipeline_take_share(struct pipeline *pipeline, struct bytes state, struct pipeline_share from, struct text_builder *forgotten);
+/* After the last of them, before anything else: their clocks differed, and what was due in between happens. */
+void pipeline_join_shares(struct pipeline *pipeline);
+void pipeline_forget(struct pipeline *pipeline);
 
 struct pipeline_checkpoint {                 /* what a pipeline that runs remembers at one moment; borrowed for the callback */
     int result;                              /* of pipeline_replace_state, if other bytes were to take its place */

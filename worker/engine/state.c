@@ -38,7 +38,7 @@ static void add_captures(const struct pipeline *p, uint32_t stream, uint32_t fro
 {
     const struct program_stream *s = &p->program->streams[stream];
     for (uint32_t i = from; i < s->operators_count; i++) {
-        if (keeps_events(&s->operators[i])) p->stages[stream][i].state_id += id;
+        if (keeps_events(&s->operators[i])) p->stages[stream][i].captures_id += id;
         if (builds_anew(&s->operators[i])) return;
     }
     for (uint32_t i = 0; i < s->consumers_count; i++) {
@@ -69,28 +69,29 @@ static void add_operator(struct pipeline *p, uint32_t stream, uint32_t at)
     p->lookups[p->lookups_count++] = (struct known_lookup){ .id = id, .lookup = op->lookup };
 }
 
-static uint64_t shares_id_of(const struct pipeline *p)
+static uint64_t shares_id_of(const struct pipeline *p, uint32_t replicas)
 {
-    if (p->options.partition_key == NULL || p->options.replicas <= 1) return BYTES_HASH_SEED;        /* a single one has all events */
-    return bytes_hash(bytes_hash(BYTES_HASH_SEED, &p->options.replicas, sizeof p->options.replicas), p->options.partition_key,
-                      strlen(p->options.partition_key));
+    if (p->options.partition_key == NULL || replicas <= 1) return BYTES_HASH_SEED;        /* a single one has all events */
+    return bytes_hash(bytes_hash(BYTES_HASH_SEED, &replicas, sizeof replicas), p->options.partition_key, strlen(p->options.partition_key));
+}
+
+static uint64_t state_id_of(const struct pipeline *p, const struct stage *stage, uint64_t shares_id)
+{
+    const struct store_form *form = &stage->store.form;
+    bool is_of_all = stage->stream == WORK_NOBODY;          /* events that wait for their time */
+    uint64_t own[] = { is_of_all ? 0 : p->program->streams[stage->stream].fingerprint, stage->captures_id };
+    uint64_t id = bytes_hash(is_of_all ? BYTES_HASH_SEED : shares_id, own, sizeof own);       /* whoever took an event lets it run */
+    id = bytes_hash(bytes_hash(id, &stage->index, sizeof stage->index), &form->head, sizeof form->head);
+    return bytes_hash(id, &form->row, sizeof form->row);
 }
 
 void state_open(struct pipeline *p)
 {
     const struct program *program = p->program;
-    p->shares_id = shares_id_of(p);
+    p->shares_id = shares_id_of(p, p->options.replicas);
     for (uint32_t s = 0; s < program->streams_count; s++)
         for (uint32_t i = 0; i < program->streams[s].operators_count; i++) add_operator(p, s, i);
-    for (uint32_t i = 0; i < p->keepers_count; i++) {
-        struct stage *stage = p->keepers[i];
-        const struct store_form *form = &stage->store.form;
-        bool is_of_all = stage->stream == WORK_NOBODY;      /* events that wait for their time */
-        uint64_t own[] = { is_of_all ? 0 : program->streams[stage->stream].fingerprint, stage->state_id };
-        uint64_t id = bytes_hash(is_of_all ? BYTES_HASH_SEED : p->shares_id, own, sizeof own);      /* whoever took an event lets it run */
-        id = bytes_hash(bytes_hash(id, &stage->index, sizeof stage->index), &form->head, sizeof form->head);
-        stage->state_id = bytes_hash(id, &form->row, sizeof form->row);
-    }
+    for (uint32_t i = 0; i < p->keepers_count; i++) p->keepers[i]->state_id = state_id_of(p, p->keepers[i], p->shares_id);
 }
 
 /* ---- writing and reading ---- */
@@ -162,13 +163,18 @@ static bool is_stage_good(struct pipeline *p, const struct stage *stage)
     return is_good;
 }
 
+static int read_store(struct pipeline *p, struct stage *stage, struct bytes content)
+{
+    int rc = stage->store.count > 0 ? ERR_CORRUPT : store_read(&stage->store, &content);
+    return rc == 0 && (content.length > 0 || !is_stage_good(p, stage)) ? ERR_CORRUPT : rc;
+}
+
 static int read_stage(struct pipeline *p, uint64_t id, struct bytes content, bool *is_known)
 {
     for (uint32_t i = 0; i < p->keepers_count; i++) {
         if (p->keepers[i]->state_id != id) continue;
         *is_known = true;
-        int rc = p->keepers[i]->store.count > 0 ? ERR_CORRUPT : store_read(&p->keepers[i]->store, &content);
-        return rc == 0 && (content.length > 0 || !is_stage_good(p, p->keepers[i])) ? ERR_CORRUPT : rc;
+        return read_store(p, p->keepers[i], content);
     }
     return 0;
 }
@@ -181,6 +187,20 @@ static bool is_missed(const struct pipeline *p, uint32_t stream, struct text nam
     return false;
 }
 
+static bool take_head(struct bytes *in, uint64_t head[4])
+{
+    if (!bytes_take(in, head, 4 * sizeof *head) || head[0] != STATE_MAGIC) return false;
+    return value_timestamp((int64_t)head[1]).kind != VALUE_NULL && value_timestamp((int64_t)head[3]).kind != VALUE_NULL;
+}
+
+static bool take_section(struct bytes *in, struct section *section, struct text *name, struct bytes *content)
+{
+    struct bytes name_bytes;
+    if (!bytes_take(in, section, sizeof *section) || !bytes_cut(in, section->name_bytes, &name_bytes)) return false;
+    *name = text_slice((const char *)name_bytes.data, name_bytes.length);
+    return bytes_cut(in, section->bytes, content);
+}
+
 static int read_sections(struct pipeline *p, struct bytes in, struct text_builder *forgotten)
 {
     uint32_t last = PROGRAM_NONE - 1;                       /* each stream is named once, if it is still there */
@@ -188,14 +208,13 @@ static int read_sections(struct pipeline *p, struct bytes in, struct text_builde
     while (in.length > 0) {
         struct section section;
         bool is_known = false;
-        struct bytes name_bytes, content;
-        if (!bytes_take(&in, &section, sizeof section) || !bytes_cut(&in, section.name_bytes, &name_bytes) ||
-            !bytes_cut(&in, section.bytes, &content)) return ERR_CORRUPT;
+        struct text name;
+        struct bytes content;
+        if (!take_section(&in, &section, &name, &content)) return ERR_CORRUPT;
         if (section.bytes == 0) {
             shares_id = section.id;
             continue;
         }
-        struct text name = text_slice((const char *)name_bytes.data, name_bytes.length);
         int rc = read_stage(p, section.id, content, &is_known);
         if (rc != 0) return rc;
         if (!is_known && section.stream != last && is_missed(p, section.stream, name)) {
@@ -207,7 +226,7 @@ static int read_sections(struct pipeline *p, struct bytes in, struct text_builde
     return 0;
 }
 
-static void forget_all(const struct pipeline *p)
+void pipeline_forget(struct pipeline *p)
 {
     for (uint32_t i = 0; i < p->keepers_count; i++) {
         struct store *store = &p->keepers[i]->store;
@@ -221,14 +240,13 @@ static void forget_all(const struct pipeline *p)
 int pipeline_read_state(struct pipeline *p, struct bytes state, struct text_builder *forgotten)
 {
     uint64_t head[4];
-    if (!bytes_take(&state, head, sizeof head) || head[0] != STATE_MAGIC) return ERR_CORRUPT;
-    if (value_timestamp((int64_t)head[1]).kind == VALUE_NULL || value_timestamp((int64_t)head[3]).kind == VALUE_NULL) return ERR_CORRUPT;
+    if (!take_head(&state, head)) return ERR_CORRUPT;
     int64_t now_ms = p->vm.now_ms;
     p->due_ms = INT64_MIN;               /* the clock looks when it goes on */
     p->vm.now_ms = (int64_t)head[1];
     int rc = read_sections(p, state, forgotten);
     if (rc != 0) {
-        forget_all(p);
+        pipeline_forget(p);
         p->vm.now_ms = now_ms;
         return rc;
     }
@@ -246,13 +264,88 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     OWNED(bytes_buffer) before = { 0 }, after = { 0 };
     OWNED(text_builder) forgotten = { 0 };
     pipeline_write_state(p, &before);
-    forget_all(p);
+    pipeline_forget(p);
     int rc = pipeline_read_state(p, state, &forgotten);
     if (rc == 0) pipeline_write_state(p, &after);
     if (rc == 0 && (after.length != state.length || memcmp(after.data, state.data, state.length) != 0)) rc = ERR_INVALID;
     if (rc != 0) {
-        forget_all(p);
+        pipeline_forget(p);
         INVARIANT(pipeline_read_state(p, bytes_buffer_view(&before), &forgotten) == 0);
     }
     return rc;
+}
+
+/* ---- another number of replicas ---- */
+/* The stage holds all of the other replica for a moment: so it is checked as any state is. */
+static int take_stage_share(struct pipeline *p, struct stage *stage, struct bytes content, struct pipeline_share from)
+{
+    OWNED(bytes_buffer) ours = { 0 };
+    struct store taken = stage->store;
+    store_init(&stage->store, &taken.form, taken.seed);
+    int rc = read_store(p, stage, content);
+    if (rc == 0) rc = share_write(p, stage, from, &ours);
+    store_free(&stage->store);
+    stage->store = taken;
+    content = bytes_buffer_view(&ours);
+    return rc != 0 || ours.length == 0 ? rc : store_read(&stage->store, &content);
+}
+
+static void name_once(struct text_builder *forgotten, struct text name)
+{
+    static const char why[] = "the update changed how replicas share events out:";
+    struct text named, left = text_builder_view(forgotten);
+    for (bool has_more = left.length > 0; has_more;) {
+        has_more = text_cut(left, ' ', &named, &left);
+        if (text_equal(text_slice(named.data, named.length - has_more), name)) return;        /* without its comma */
+    }
+    text_append_format(forgotten, "%s %.*s", forgotten->length == 0 ? why : ",", TEXT_ARGS(name));
+}
+
+static int take_shares(struct pipeline *p, struct bytes in, struct pipeline_share from, struct text_builder *forgotten)
+{
+    uint64_t shares_id = shares_id_of(p, from.replicas);
+    struct section section;
+    struct text name;
+    struct bytes content;
+    if (!take_section(&in, &section, &name, &content)) return ERR_CORRUPT;
+    int rc = section.id == shares_id ? 0 : ERR_CONFLICT;
+    while (rc == 0 && in.length > 0) {
+        uint32_t i = 0;
+        if (!take_section(&in, &section, &name, &content)) return ERR_CORRUPT;
+        while (i < p->keepers_count && state_id_of(p, p->keepers[i], shares_id) != section.id) i++;
+        if (i < p->keepers_count && share_is_known(p, p->keepers[i])) rc = take_stage_share(p, p->keepers[i], content, from);
+        else if (is_missed(p, section.stream, name)) name_once(forgotten, name);
+    }
+    return rc;
+}
+
+/* The clock shows the earliest time at which something was remembered: nothing is due before that. */
+int pipeline_take_share(struct pipeline *p, struct bytes state, struct pipeline_share from, struct text_builder *forgotten)
+{
+    uint64_t head[4] = { 0 };
+    int64_t earliest_ms = pipeline_has_state(p) ? p->vm.now_ms : INT64_MAX, now_ms = p->vm.now_ms;
+    int rc = take_head(&state, head) ? 0 : ERR_CORRUPT;
+    p->due_ms = INT64_MIN;
+    p->vm.now_ms = (int64_t)head[1];
+    if (rc == 0) rc = take_shares(p, state, from, forgotten);
+    if (rc != 0) {
+        pipeline_forget(p);
+        p->vm.now_ms = now_ms;
+        return rc;
+    }
+    if (p->shares_ms == 0 || p->vm.now_ms > p->shares_ms) p->shares_ms = p->vm.now_ms;
+    if (head[3] != 0 && (int64_t)head[3] > p->shares_ms) p->shares_ms = (int64_t)head[3];
+    if (earliest_ms < p->vm.now_ms) p->vm.now_ms = earliest_ms;
+    if (head[2] > p->vm.work.input) p->vm.work.input = head[2];
+    return 0;
+}
+
+/* All the way, however many outputs that makes: until then the state is none that could be read back. */
+void pipeline_join_shares(struct pipeline *p)
+{
+    uint32_t outputs_at_once = p->options.outputs_at_once;
+    p->options.outputs_at_once = 0;
+    if (p->shares_ms > p->vm.now_ms) clock_advance(p, p->shares_ms);
+    p->options.outputs_at_once = outputs_at_once;
+    p->shares_ms = 0;
 }

@@ -456,12 +456,16 @@ struct cell **store_by_age(const struct store *store)
     qsort(sorted, count, sizeof(struct cell *), compare_age);
     return sorted;
 }
+void store_write_cells(const struct store *store, struct cell *const *cells, uint32_t count, struct bytes_buffer *out)
+{
+    uint64_t numbers[2] = { store->turn, count };
+    bytes_buffer_append(out, numbers, sizeof numbers);
+    for (uint32_t i = 0; i < count; i++) write_cell(store, cells[i], out);
+}
 void store_write(const struct store *store, struct bytes_buffer *out)
 {
     struct cell **cells = store_by_age(store);
-    uint64_t numbers[2] = { store->turn, store->count };
-    bytes_buffer_append(out, numbers, sizeof numbers);
-    for (uint32_t i = 0; i < store->count; i++) write_cell(store, cells[i], out);
+    store_write_cells(store, cells, store->count, out);
     free(cells);
 }
 static bool read_record(struct store *store, struct store_record form, struct held *values, void *bytes, struct bytes *in)
@@ -470,17 +474,19 @@ static bool read_record(struct store *store, struct store_record form, struct he
         if (!held_read(&store->pool, &values[i], in)) return false;
     return bytes_take(in, bytes, form.bytes);
 }
-static bool read_cell(struct store *store, struct bytes *in)
+static bool read_cell(struct store *store, struct bytes *in, uint64_t turns_before)
 {
     struct cell_header header;
     struct bytes name;
     if (!bytes_take(in, &header, sizeof header) || !bytes_cut(in, (size_t)header.key_length + header.key_more, &name)) return false;
     if (header.key_more > UINT16_MAX || (header.rows_count > 0 && store->row_bytes == 0)) return false;
     struct key key = { .data = (const char *)name.data, .length = header.key_length, .more = header.key_more };
+    uint64_t number = turns_before + header.born - 1;
+    if (store->form.is_numbered && turns_before > 0) key = (struct key){ .data = (const char *)&number, .length = sizeof number };
     if (store_find(store, key) != NULL || store->count == store->form.cells_max) return false;
     struct cell *cell = store_make(store, key);
-    cell->born = header.born;
-    cell->used = header.used;
+    cell->born = turns_before + header.born;
+    cell->used = turns_before + header.used;
     if (header.due_ms != STORE_NEVER) cell_set_due(store, cell, header.due_ms);
     if (!read_record(store, store->form.head, cell->head, cell_bytes(store, cell), in)) return false;
     for (uint32_t i = 0; i < header.rows_count; i++) {
@@ -491,10 +497,10 @@ static bool read_cell(struct store *store, struct bytes *in)
 }
 int store_read(struct store *store, struct bytes *in)
 {
-    uint64_t numbers[2];
+    uint64_t numbers[2], turns_before = store->turn;
     if (!bytes_take(in, numbers, sizeof numbers)) return ERR_CORRUPT;
     for (uint64_t i = 0; i < numbers[1]; i++)
-        if (!read_cell(store, in)) return ERR_CORRUPT;
-    store->turn = numbers[0];
+        if (!read_cell(store, in, turns_before)) return ERR_CORRUPT;
+    store->turn = turns_before + numbers[0];
     return 0;
 }

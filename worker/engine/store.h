@@ -17,6 +17,7 @@ struct store_record {         /* how a head or a row is built; `bytes` is a mult
 struct store_form {
     struct store_record head, row;
     bool is_row_apart;        /* the bytes of all rows stand side by side, not behind their values: for who looks at all of them each time */
+    bool is_numbered;         /* the key of a cell is the store's turn before it was made */
     uint32_t cells_max;       /* the one that was used longest ago makes room */
     size_t bytes_max;         /* see store_keep_within */
 };
@@ -137,5 +138,6 @@ struct cell *store_take_due(struct store *store, int64_t now_ms);
 
 /* ---- elsewhere ---- */
 void store_write(const struct store *store, struct bytes_buffer *out);
-/* Into an empty store of the same form. ERR_CORRUPT: it holds a part then. */
+void store_write_cells(const struct store *store, struct cell *const *cells, uint32_t count, struct bytes_buffer *out);      /* as if it had only these */
+/* Into a store of the same form, behind the cells that it has. ERR_CORRUPT: it holds a part then. */
 MUST_CHECK int store_read(struct store *store, struct bytes *in);

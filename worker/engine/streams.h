@@ -36,6 +36,7 @@ struct stage {                /* an operator of a stream at work */
     struct store store;
     struct bytes_buffer key;  /* partition_by: the key of the current event */
     void *own;                /* what `open` prepared */
+    uint64_t captures_id;     /* of what is read of the events that it keeps */
     uint64_t state_id;        /* of what remembers: of use to a stage with the same */
     _Atomic uint64_t events_in, events_out;   /* see counts.c; the first condition of a stream counts only what comes from another one */
     _Atomic uint64_t partitions, bytes, evicted;         /* of `store`, as measured last */
@@ -78,6 +79,8 @@ struct pipeline {
     /* reading inputs */
     struct scan_keys *keys;                   /* program->fields, and the partition key */
     uint32_t partition_field;                 /* its index in values */
+    bool is_shared;                           /* some events are another replica's */
+    uint32_t replicas_too;                    /* ours is also what is ours among so many; 0: it is not */
     struct scan_path *scan_paths;             /* the first nested ones of program->paths */
     uint32_t *nested;                         /* by path: where in values it may be found; or PROGRAM_NONE */
     struct scan_value *values;                /* of the current input, by field; then by scan path */
@@ -115,6 +118,7 @@ struct pipeline {
     uint32_t lookups_count;
     int64_t due_ms;                           /* nothing is due before */
     int64_t review_ms;                        /* of spare memory, by the time of arrival; no part of the state */
+    int64_t shares_ms;                        /* the latest clock of the states that it has taken its share of; 0: there were none */
     int64_t reached_ms;                       /* where the clock goes that advances */
     struct event_time *event_time;            /* NULL: the time of an event is that of its arrival */
     struct key key;                           /* of the current event where it is; length 0: there is none */
@@ -211,6 +215,12 @@ bool state_has_values(const struct stage *stage, const struct cell *cell);
 /* Something has happened by then, or never did. */
 static inline bool state_is_past(const struct pipeline *p, int64_t ms) { return ms >= CLOCK_MS_MIN && ms <= p->vm.now_ms; }
 
+/* ---- share.c ---- */
+uint32_t share_of_value(struct value value, uint32_t replicas);               /* of the partition key: which replica has it */
+bool share_is_known(const struct pipeline *p, const struct stage *stage);     /* of each of its cells */
+/* The stage holds what `from` remembered: of that, what is ours, for store_read; nothing if nothing is. ERR_CONFLICT: a cell is not of that replica. */
+MUST_CHECK int share_write(struct pipeline *p, const struct stage *stage, struct pipeline_share from, struct bytes_buffer *out);
+
 /* ---- input.c ---- */
 /* Finds out which sources take messages on this topic; false: none does. */
 bool input_match(struct pipeline *p, uint32_t route, struct text topic);
@@ -257,6 +267,7 @@ void clock_advance(struct pipeline *p, int64_t to_ms);
 /* ---- event_time.c ---- */
 void event_time_open(struct pipeline *p);
 void event_time_close(struct pipeline *p);
+void event_time_read_waiting(struct pipeline *p, const struct cell *cell);     /* its fields into p->values */
 /* Another replica takes the event that was read last: the clock is that of the program. */
 void event_time_see(struct pipeline *p, const struct program_from *from);
 /* True: the event that was read last has to run now, the clock shows its time. Else it waits, is late, or has no good time. */

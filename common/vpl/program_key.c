@@ -1,0 +1,62 @@
+#include "common/vpl/program_key.h"
+
+static bool is_field(const struct program *program, uint32_t path, const char *field)
+{
+    return path != PROGRAM_NONE && program->paths[path].segments_count == 1 && text_is(program->paths[path].segments[0], field);
+}
+
+static bool has_groups(const struct program_operator *op)
+{
+    return op->kind == OPERATOR_WINDOW && op->window->group.code.count > 0;
+}
+
+static bool is_partitioned_by(const struct program *program, const struct program_stream *stream, uint32_t at, const char *field)
+{
+    for (uint32_t i = at + 1; i > 0 && !has_groups(&stream->operators[i - 1]); i--)
+        if (stream->operators[i - 1].kind == OPERATOR_PARTITION_BY) return is_field(program, stream->operators[i - 1].path, field);
+    return false;
+}
+
+static bool find_in_join(const struct program *program, const struct program_join *join, const char *field, uint32_t *at)
+{
+    for (*at = 0; *at < join->keys_count; ++*at) {
+        uint32_t side = 0;
+        while (side < join->sides_count && is_field(program, join->sides[side].keys[*at].fields[0].path, field)) side++;
+        if (side == join->sides_count) return true;
+    }
+    return false;
+}
+
+static bool find_in_lookup(const struct program *program, const struct program_lookup *lookup, const char *field, uint32_t *at)
+{
+    for (*at = 0; *at < lookup->fields_count; ++*at)
+        if (is_field(program, lookup->fields[*at].path, field) && is_field(program, lookup->values[*at].path, field)) return true;
+    return false;
+}
+
+bool program_key_place(const struct program *program, const struct program_stream *stream, uint32_t at, const char *field, struct program_key_place *out)
+{
+    const struct program_operator *op = &stream->operators[at];
+    *out = (struct program_key_place){ .is_last = op->kind != OPERATOR_JOIN && op->kind != OPERATOR_LOOKUP };
+    switch (op->kind) {
+    case OPERATOR_TIMER: return true;                       /* it has no key: like such events it is the first replica's */
+    case OPERATOR_JOIN: return find_in_join(program, op->join, field, &out->values_before);
+    case OPERATOR_LOOKUP: return find_in_lookup(program, op->lookup, field, &out->values_before);
+    case OPERATOR_MATCH: return op->match->links == NULL && op->code.count > 0 && is_field(program, op->path, field);
+    case OPERATOR_DISTINCT:                                 /* what it tells apart, then the partition */
+        out->is_last = op->is_all || !is_field(program, op->path, field);
+        out->values_before = out->is_last;
+        return !out->is_last || is_partitioned_by(program, stream, at, field);
+    default: return is_partitioned_by(program, stream, at, field);
+    }
+}
+
+bool program_is_keyed_by(const struct program *program, const struct program_stream *stream, const char *field)
+{
+    struct program_key_place place;
+    for (uint32_t i = 0; i < stream->operators_count; i++) {
+        bool remembers = program_remembers(&(struct program_stream){ .operators = &stream->operators[i], .operators_count = 1 });
+        if (remembers && !program_key_place(program, stream, i, field, &place)) return false;
+    }
+    return true;
+}

@@ -1,0 +1,190 @@
+/* Replicas that change their number at one input give, all together, the outputs of one engine that had everything. */
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "common/base/mem.h"
+#include "common/vpl/program_key.h"
+#include "tests/unit/test.h"
+#include "worker/engine/pipeline.h"
+
+#define REPLICAS_MOST 5u
+#define INPUTS_EACH 700u                 /* between two changes */
+#define SOURCE(options) "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\"" options ")\n"
+
+struct replicas {
+    const struct program *program;
+    struct pipeline *items[REPLICAS_MOST];
+    uint32_t count;
+    uint64_t outputs, sum;               /* of their hashes: in any order */
+    struct text_builder forgotten;
+};
+
+static void on_output(void *self, const struct pipeline_output *output)
+{
+    struct replicas *all = self;
+    all->outputs++;
+    all->sum += bytes_hash(text_hash(BYTES_HASH_SEED, output->stream), output->payload.data, output->payload.length);
+}
+
+static void open_all(struct replicas *all, uint32_t count)
+{
+    OWNED(diag_list) why = { 0 };
+    all->count = count;
+    for (uint32_t i = 0; i < count; i++) {
+        struct pipeline_options options = { .on_output = on_output, .self = all, .partition_key = "k", .replica = i, .replicas = count, .seed = i + count };
+        INVARIANT(pipeline_create(&all->items[i], all->program, &options, &why) == 0);
+    }
+}
+
+static void close_all(struct replicas *all)
+{
+    for (uint32_t i = 0; i < all->count; i++) pipeline_free(all->items[i]);
+}
+
+/* What a replica has taken it can hand to a standby. */
+static int read_back(struct pipeline *pipeline)
+{
+    OWNED(bytes_buffer) state = { 0 };
+    pipeline_write_state(pipeline, &state);
+    return pipeline_replace_state(pipeline, bytes_buffer_view(&state));
+}
+
+static int change(struct replicas *all, uint32_t count)
+{
+    struct bytes_buffer states[REPLICAS_MOST] = { 0 };
+    uint32_t before = all->count;
+    int rc = 0;
+    for (uint32_t i = 0; i < before; i++) pipeline_write_state(all->items[i], &states[i]);
+    close_all(all);
+    open_all(all, count);
+    for (uint32_t i = 0; rc == 0 && i < count; i++) {
+        for (uint32_t k = 0; rc == 0 && k < before; k++)
+            rc = pipeline_take_share(all->items[i], bytes_buffer_view(&states[k]), (struct pipeline_share){ k, before }, &all->forgotten);
+        pipeline_join_shares(all->items[i]);
+        if (rc == 0) rc = read_back(all->items[i]);
+    }
+    for (uint32_t i = 0; i < before; i++) bytes_buffer_free(&states[i]);
+    return rc;
+}
+
+/* Keys of all kinds, and times out of order. */
+static void give(struct replicas *all, uint32_t n)
+{
+    static const char *const odd[] = { "null", "true", "7.0", "7", "2.5", "[1]", "{\"a\":\"b\"}", "\"\"" };
+    char key[16], payload[128];
+    uint32_t mixed = n * 2654435761u >> 8, which = mixed % 40;
+    struct pipeline_result result;
+    (void)snprintf(key, sizeof key, which % 2 == 0 ? "%u" : "\"d%u\"", which);
+    int length = snprintf(payload, sizeof payload, "{\"k\":%s,\"n\":%u,\"v\":%u,\"ts\":%u}", which < ARRAY_COUNT(odd) ? odd[which] : key, n, mixed / 40 % 4,
+                          100000 + n * 10 - mixed % 300);
+    for (uint32_t i = 0; i < all->count; i++) {
+        pipeline_input(all->items[i], 0, TEXT("in"), bytes_of(payload, (size_t)length), 100000 + n * 10, &result);
+        pipeline_batch_end(all->items[i]);
+    }
+}
+
+static struct program *compile(const char *source)
+{
+    OWNED(diag_list) why = { 0 };
+    struct program *program = NULL;
+    return vpl_compile(&program, text_of(source), &(struct vpl_options){ .mode = VPL_DEPLOY }, &why) == 0 ? program : NULL;
+}
+
+static void check_like_one(const char *source)
+{
+    static const uint32_t counts[] = { 5, 3, 1, 4, 2 };
+    struct program *program = compile(source);
+    CHECK_STR(program == NULL ? source : "", "");
+    struct replicas one = { .program = program }, many = { .program = program };
+    open_all(&one, 1);
+    open_all(&many, 2);
+    for (uint32_t n = 1; n < (ARRAY_COUNT(counts) + 1) * INPUTS_EACH; n++) {
+        give(&one, n);
+        give(&many, n);
+        if (n % INPUTS_EACH == 0) CHECK_INT(change(&many, counts[n / INPUTS_EACH - 1]), 0);
+    }
+    CHECK_STR(text_builder_cstr(&many.forgotten), "");
+    CHECK_STR(one.outputs > 0 && many.outputs == one.outputs && many.sum == one.sum ? "" : source, "");
+    text_builder_free(&many.forgotten);
+    close_all(&one);
+    close_all(&many);
+    program_free(program);
+}
+
+TEST(replicas_that_change_their_number_give_the_outputs_of_one_engine)
+{
+    static const char *const streams[] = {
+        "stream T = In.partition_by(k).window(5).aggregate(sum: sum(n))",
+        "stream T = In.partition_by(k).window(2s, sliding: 500ms).aggregate(sum: sum(n), most: max(v))",
+        "stream T = In.partition_by(k).window(session: 400ms).aggregate(sum: sum(n))",
+        "stream T = In.partition_by(k).emit(n, before: prev(n))",
+        "stream T = In.partition_by(k).changed(v).throttle(1s)",
+        "stream T = In.partition_by(k).debounce(300ms).limit(40)",
+        "stream T = In.distinct(k)",
+        "stream T = In.partition_by(k).distinct([v, \"a\"])",
+        "stream T = In where v == 0 as a -> In where v == 1 as b .within(2s).partition_by(k).emit(a: a.n, b: b.n)",
+        "stream A = In.where(v < 2)\nstream B = In.where(v >= 2)\nstream T = join(A, B).on(A.k == B.k).window(2s).emit(a: A.n, b: B.n)",
+        "stream Rows = In.where(v == 0)\nstream T = In.lookup(Rows, k: k).emit(n, row: Rows.n)",
+        "stream T = timer(1s).emit(at: now())",
+    };
+    for (size_t i = 0; i < 2 * ARRAY_COUNT(streams); i++) {
+        OWNED(text_builder) source = { 0 };
+        text_append_format(&source, "%s%s", i % 2 == 0 ? SOURCE("") : SOURCE(", time: ts, allowed_lateness: 500ms"), streams[i / 2]);
+        check_like_one(text_builder_cstr(&source));
+    }
+}
+
+TEST(what_is_due_between_the_clocks_of_two_replicas_happens_when_their_shares_are_joined)
+{
+    struct program *program = compile(SOURCE("") "stream T = In.partition_by(k).window(session: 5s).aggregate(n: count())");
+    struct replicas one = { .program = program }, two = { .program = program };
+    open_all(&one, 1);
+    open_all(&two, 2);
+    for (uint32_t n = 0; n < 200; n++) {
+        give(&one, n);
+        give(&two, n);
+    }
+    pipeline_advance(one.items[0], 200000);
+    pipeline_advance(two.items[1], 200000);
+    CHECK(two.outputs < one.outputs);
+    CHECK_INT(change(&two, 1), 0);
+    CHECK(two.outputs == one.outputs && two.sum == one.sum);
+    close_all(&one);
+    close_all(&two);
+    program_free(program);
+}
+
+TEST(streams_whose_keys_do_not_show_the_partition_key_begin_anew_and_are_named_once)
+{
+    struct program *program = compile(SOURCE("") "stream A = In.partition_by([k, v]).window(500).limit(9)\nstream B = In.partition_by(k).limit(9)\n"
+                                                 "stream C = In.distinct()");
+    struct replicas all = { .program = program };
+    open_all(&all, 2);
+    for (uint32_t n = 0; n < 200; n++) give(&all, n);
+    CHECK(!program_is_keyed_by(program, &program->streams[1], "k") && program_is_keyed_by(program, &program->streams[2], "k"));
+    CHECK_INT(change(&all, 3), 0);
+    CHECK_STR(text_builder_cstr(&all.forgotten), "the update changed how replicas share events out: A, C");
+    text_builder_free(&all.forgotten);
+    close_all(&all);
+    program_free(program);
+}
+
+TEST(a_state_that_is_not_of_the_replica_that_it_is_said_to_be_of_is_refused)
+{
+    struct program *program = compile(SOURCE("") "stream T = In.partition_by(k).window(500)");
+    struct replicas before = { .program = program }, next = { .program = program };
+    OWNED(bytes_buffer) state = { 0 };
+    open_all(&before, 2);
+    open_all(&next, 1);
+    for (uint32_t n = 0; n < 60; n++) give(&before, n);
+    pipeline_write_state(before.items[0], &state);
+    struct bytes whole = bytes_buffer_view(&state);
+    CHECK_INT(pipeline_take_share(next.items[0], whole, (struct pipeline_share){ 0, 2 }, &next.forgotten), 0);
+    CHECK_INT(pipeline_take_share(next.items[0], whole, (struct pipeline_share){ 1, 2 }, &next.forgotten), ERR_CONFLICT);
+    CHECK(!pipeline_has_state(next.items[0]));
+    CHECK_INT(pipeline_take_share(next.items[0], whole, (struct pipeline_share){ 0, 3 }, &next.forgotten), ERR_CONFLICT);
+    CHECK_INT(pipeline_take_share(next.items[0], bytes_of(whole.data, whole.length - 1), (struct pipeline_share){ 0, 2 }, &next.forgotten), ERR_CORRUPT);
+    close_all(&before);
+    close_all(&next);
+    program_free(program);
+}

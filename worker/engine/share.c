@@ -1,0 +1,60 @@
+/* Another number of replicas: whose is a cell? Each new replica reads the states that all of before had behind the same input, and takes its share. */
+#include <stdlib.h>
+
+#include "common/base/partition.h"
+#include "common/vpl/program_key.h"
+#include "worker/engine/streams.h"
+
+uint32_t share_of_value(struct value value, uint32_t replicas)
+{
+    switch (value.kind) {
+    case VALUE_STRING: return partition_of_text(value_text(value), replicas);
+    case VALUE_INT: return partition_of_number((double)value.integer, replicas);
+    case VALUE_FLOAT: return partition_of_number(value.number, replicas);
+    case VALUE_BOOL: return partition_of_bool(value.boolean, replicas);
+    default: return 0;
+    }
+}
+
+bool share_is_known(const struct pipeline *p, const struct stage *stage)
+{
+    return stage->stream == WORK_NOBODY || program_is_keyed_by(p->program, &p->program->streams[stage->stream], p->options.partition_key);
+}
+
+/* False: the key is none that this operator makes. */
+static bool read_shared_value(struct pipeline *p, const struct stage *stage, const struct cell *cell, struct value *out)
+{
+    if (stage->stream == WORK_NOBODY) {
+        event_time_read_waiting(p, cell);
+        *out = value_of_scan(&p->vm.work, &p->values[p->partition_field]);
+        return true;
+    }
+    struct program_key_place place;
+    struct key key = cell_key(&stage->store, cell);
+    struct bytes rest = bytes_of(key.data, key.length);
+    (void)program_key_place(p->program, &p->program->streams[stage->stream], stage->index, p->options.partition_key, &place);
+    for (uint32_t i = 0; i < place.values_before; i++)
+        if (!key_take(&rest, out)) return false;
+    *out = value_null();
+    if (place.is_last && rest.length == 0) return true;
+    if (!place.is_last || rest.data[0] != VALUE_STRING) return key_take(&rest, out);
+    *out = value_string(text_slice((const char *)rest.data + 1, rest.length - 1));
+    return true;
+}
+
+int share_write(struct pipeline *p, const struct stage *stage, struct pipeline_share from, struct bytes_buffer *out)
+{
+    struct cell **cells = store_by_age(&stage->store);
+    uint32_t ours = 0;
+    int rc = 0;
+    for (uint32_t i = 0; rc == 0 && i < stage->store.count; i++) {
+        struct value value;
+        if (!read_shared_value(p, stage, cells[i], &value)) rc = ERR_CORRUPT;
+        else if (share_of_value(value, from.replicas) != from.replica) rc = stage->class->begin != NULL ? 0 : ERR_CONFLICT;      /* all have a timer's cell */
+        else if (share_of_value(value, p->options.replicas) == p->options.replica) cells[ours++] = cells[i];
+        if (p->vm.work.bytes_used > WORK_KEPT_BYTES) work_batch_end(&p->vm.work);
+    }
+    if (rc == 0 && ours > 0) store_write_cells(&stage->store, cells, ours, out);
+    free(cells);
+    return rc;
+}
