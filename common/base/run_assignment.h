@@ -32,6 +32,22 @@ struct run_standby {                     /* another worker that follows this one
     bool may_fence;                      /* the coordinators know what to do when it says RUN_STALE */
 };
 
+#define RUN_CUT_TOPICS "$perun/cut/"
+enum run_cut_phase {
+    RUN_CUT_NONE,
+    RUN_CUT_AHEAD,                       /* events are shared out among `from`, until the marker comes */
+    RUN_CUT_NOW,                         /* among `to`; it begins with its share of what all remembered at the marker */
+    RUN_CUT_OVER,                        /* among `to`; broker sessions may still hold what was published before */
+};
+struct run_cut {                         /* replicas that remember by their partition key change their number (docs/adr/0014) */
+    uint32_t phase;                      /* enum run_cut_phase */
+    uint64_t id;
+    uint32_t from, to;
+    const char *topic;                   /* of the marker */
+    const char *urls;                    /* now: of each replica's state at the marker, separated by blanks; "-": its worker is gone */
+};
+static inline uint32_t run_cut_replicas(const struct run_cut *cut) { return cut->phase == RUN_CUT_AHEAD ? cut->from : cut->to; }
+
 struct run_assignment {
     const char *pipeline_id;             /* UUID of the instance */
     const char *group;
@@ -53,6 +69,7 @@ struct run_assignment {
     bool has_run;                        /* with this source and these connectors: so its broker sessions exist */
     struct run_origin origin;
     struct run_standby standby;
+    struct run_cut cut;
     const struct run_former *former;     /* their subscriptions are given up too */
     uint32_t former_count;
 };

@@ -57,6 +57,16 @@ static const struct wire_field standby_rows[] = {
 };
 static const struct wire_fields standby_fields = WIRE_FIELDS(run_standby, standby_rows);
 
+static const struct wire_field cut_rows[] = {
+    { .key = "phase", WIRE_U32, AT(run_cut, phase), WIRE_NEEDED, .min = RUN_CUT_AHEAD, .max = RUN_CUT_OVER },
+    { .key = "id", WIRE_U64, AT(run_cut, id), WIRE_NEEDED, .min = 1 },
+    { .key = "from", WIRE_U32, AT(run_cut, from), WIRE_NEEDED, .min = 1, .max = LIMIT_REPLICAS_MAX },
+    { .key = "to", WIRE_U32, AT(run_cut, to), WIRE_NEEDED, .min = 1, .max = LIMIT_REPLICAS_MAX },
+    { .key = "topic", WIRE_TEXT, AT(run_cut, topic), WIRE_NEEDED, .min = 1, .max = UINT16_MAX },
+    { .key = "url", WIRE_TEXT, AT(run_cut, urls), .max = LIMIT_REPLICAS_MAX * LIMIT_URL_BYTES_MAX },
+};
+static const struct wire_fields cut_fields = WIRE_FIELDS(run_cut, cut_rows);
+
 static const struct wire_field dead_letter_rows[] = {
     { .key = "connector", WIRE_TEXT, AT(run_dead_letter, connector), WIRE_NEEDED, .max = LIMIT_CONNECTOR_NAME_BYTES_MAX },
     { .key = "topic", WIRE_TEXT, AT(run_dead_letter, topic), WIRE_NEEDED, .max = UINT16_MAX },
@@ -92,6 +102,7 @@ static const struct wire_field assignment_rows[] = {
     { .key = "has_run", WIRE_BOOL, AT(run_assignment, has_run) },
     { .key = "origin", WIRE_OBJECT, AT(run_assignment, origin), .inner = &origin_fields },
     { .key = "standby", WIRE_OBJECT, AT(run_assignment, standby), .inner = &standby_fields },
+    { .key = "cut", WIRE_OBJECT, AT(run_assignment, cut), .inner = &cut_fields },
     { .key = "former", WIRE_LIST, ENTRIES(run_assignment, former), .max = LIMIT_FORMER_PROGRAMS_MAX, .inner = &former_fields },
 };
 const struct wire_fields wire_assignment_fields = WIRE_FIELDS(run_assignment, assignment_rows);

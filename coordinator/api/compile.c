@@ -3,6 +3,8 @@
 #include "common/base/mem.h"
 #include "common/base/topic.h"
 #include "common/vpl/feedback.h"
+#include "common/vpl/program_key.h"
+#include "coordinator/api/inject.h"
 
 /* ==== circles through the broker ==================================================================================== */
 
@@ -106,6 +108,37 @@ static bool is_shared_alike(const struct spec_pipeline *a, const struct spec_pip
     return a->replicas == b->replicas && strcmp(a->partition_key, b->partition_key) == 0;
 }
 
+static bool keeps_inputs(const struct program_connector *connector)
+{
+    for (uint32_t i = 0; i < connector->params_count; i++) {
+        struct text name = connector->params[i].name, value = connector->params[i].value;
+        bool is_on = text_is(value, "true") || text_is(value, "1") || text_is(value, "yes");
+        if ((text_is(name, "client") && text_is(value, "paho")) || (text_is(name, "clean") && is_on)) return false;
+    }
+    return true;
+}
+
+/* A marker has a place among its inputs, as far as the program shows it; the workers decide (worker/host/cut.c). */
+static bool has_one_order(const struct program *program)
+{
+    uint32_t connector = PROGRAM_NONE;
+    for (uint32_t s = 0; s < program->streams_count; s++)
+        for (uint32_t i = 0; i < program->streams[s].inputs_count; i++) {
+            const struct program_input *input = &program->streams[s].inputs[i];
+            if (input->kind != PROGRAM_INPUT_FROM) continue;
+            if (input->from.qos == 0 || input->from.share.length > 0 || (connector != PROGRAM_NONE && connector != input->from.connector)) return false;
+            connector = input->from.connector;
+        }
+    return connector != PROGRAM_NONE && keeps_inputs(&program->connectors[connector]);
+}
+
+/* With another number of replicas, what is remembered by the partition key goes along with its values. */
+static bool is_shared_anew(const struct control *control, const struct group *group, const struct spec_pipeline *before, const struct spec_pipeline *next)
+{
+    const struct instance *first = inject_instance(group, (uint32_t)(before - group->spec->pipelines.items), 0);
+    return first != NULL && cut_can_lead_to(control, first, next);
+}
+
 static void put_loss(struct json_writer *w, const struct program_stream *stream, const char *pipeline)
 {
     OWNED(text_builder) message = { 0 };
@@ -125,10 +158,11 @@ static bool put_forgotten(struct json_writer *w, const struct control *control, 
     struct program *old = NULL;
     if (before == NULL || !has_state(group, (uint32_t)(before - group->spec->pipelines.items))) return false;
     if (vpl_compile(&old, text_of(before->source), options, &ignored) != 0) return true;
-    bool forgets = false;
+    bool forgets = false, is_cut = is_shared_anew(control, group, before, pipeline) && has_one_order(program);
     for (uint32_t i = 0; i < old->streams_count; i++) {
         const struct program_stream *former = &old->streams[i], *stream = stream_find(program, former->name);
-        bool is_same = stream != NULL && former->fingerprint == stream->fingerprint && is_shared_alike(before, pipeline);
+        bool stays = is_shared_alike(before, pipeline) || (is_cut && program_is_keyed_by(old, former, pipeline->partition_key));
+        bool is_same = stream != NULL && former->fingerprint == stream->fingerprint && stays;
         if (is_same || !program_remembers(former)) continue;
         if (stream != NULL) put_loss(w, stream, pipeline->name);
         forgets = true;

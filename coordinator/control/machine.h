@@ -158,6 +158,11 @@ bool rollout_failed(struct change *change, struct instance *instance, const char
 void rollout_base_free(struct rollout_base *base);
 void uses_free(struct text_list *connectors, uint32_t count);                  /* apply_group.c; connectors per pipeline */
 
+/* ---- cut.c ---- */
+void cut_plan(struct change *change, struct group *group);                     /* a rollout begins */
+void cut_go_on(struct change *change, const struct group *group);              /* none goes on, and one more instance runs */
+bool cut_is_pending(const struct instance *instance);                          /* of its pipeline */
+
 /* ---- draining.c ---- */
 void draining_begin(struct change *change, struct instance *instance);         /* it has a program of its own */
 /* True: it was draining, and is gone; during an update it stays, stopped, until that is complete. */

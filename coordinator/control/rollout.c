@@ -212,9 +212,10 @@ static bool is_complete(const struct group *group, const char *pipeline)
 /* A replica that leaves has values that the others take over only when they run the program without it. */
 static void let_go(struct change *change, const struct group *group)
 {
+    cut_go_on(change, group);
     for (uint32_t i = group->instances.count; i > 0 && group->instances.items[i - 1]->pipeline == NOWHERE; i--) {
         struct instance *instance = group->instances.items[i - 1];
-        if (instance->roll == ROLL_LEAVING && is_complete(group, instance_spec(instance)->name)) draining_begin(change, instance);
+        if (instance->roll == ROLL_LEAVING && is_complete(group, instance_spec(instance)->name) && !cut_is_pending(instance)) draining_begin(change, instance);
     }
 }
 
@@ -303,6 +304,7 @@ void rollout_begin(struct change *change, struct group *group)
         enum roll roll = group->instances.items[i]->roll;
         group->rollout.total += roll == ROLL_WAITING || roll == ROLL_STARTED;
     }
+    cut_plan(change, group);
     step(change, group);
 }
 

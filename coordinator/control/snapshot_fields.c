@@ -188,6 +188,8 @@ static const struct fields *heir_fields(void)
     return &table;
 }
 
+#define CUT_FIELD(name, kind) { "cut_" #name, kind, offsetof(self, cut.name), NULL, NULL }
+
 const struct fields *instance_fields(void)
 {
     typedef struct instance self;
@@ -214,6 +216,7 @@ const struct fields *instance_fields(void)
         U64_FIELD(ran_epoch),
         TEXT_FIELD(ran_before_on),
         U64_FIELD(ran_before_epoch),
+        CUT_FIELD(phase, FIELD_U32), CUT_FIELD(from, FIELD_U32), CUT_FIELD(to, FIELD_U32), CUT_FIELD(id, FIELD_U64),
         LIST_FIELD(heir_fields, heirs),
         BOOL_FIELD(can_remember),
         BOOL_FIELD(target_follows),

@@ -26,6 +26,7 @@
 #include "common/base/limits.h"
 #include "common/base/list.h"
 #include "common/base/map.h"
+#include "common/base/run_assignment.h"
 #include "common/base/run_state.h"
 #include "coordinator/control/connector_spec.h"
 #include "coordinator/control/fields.h"
@@ -150,6 +151,12 @@ struct standby {
 };
 
 /* One replica of one pipeline. */
+struct cut_record {                    /* the last change of the number of a pipeline's replicas that keeps what they remember (cut.c) */
+    uint32_t phase;                    /* enum run_cut_phase */
+    uint32_t from, to;                 /* `to` is known when it is made */
+    uint64_t id;                       /* index of the entry that planned it */
+};
+
 struct instance {
     char *pipeline_id;                 /* UUID, constant over moves and versions */
     char *name;                        /* `px`, `py#1` */
@@ -184,6 +191,7 @@ struct instance {
     uint32_t failures;                 /* in a row */
     uint64_t retry_at_ms;              /* not before this; 0: at once */
     uint32_t deaths;                   /* workers in a row that ran out of memory with it on board (quarantine.c) */
+    struct cut_record cut;             /* only of the first replica */
     enum roll roll;
     bool has_left;                     /* it was told to give up its subscriptions, and its turn to subscribe again has not come */
     bool was_down;                     /* it was in trouble before its last update already, and has not run since */
@@ -281,6 +289,7 @@ struct history_event {
 #define CONTROL_FORMAT_AFFINITY 7u     /* an update takes a pipeline to the worker that it newly names */
 #define CONTROL_FORMAT_FENCE 7u        /* a standby that is given a pipeline may say that it is stale */
 #define CONTROL_FORMAT_DISK 7u         /* a pipeline says what is written to the disk */
+#define CONTROL_FORMAT_CUT 7u          /* replicas keep what they remember when their number changes */
 #define CONTROL_FORMAT_LOSS 7u         /* the events of a loss say how long it took */
 
 struct member {
@@ -398,6 +407,9 @@ void control_desired(const struct control *c, const struct worker *worker, contr
 /* The epoch at which `worker` shall run the instance; 0: not at all. */
 uint64_t instance_desired_epoch(const struct instance *instance, const struct worker *worker);
 /* Its replica was removed: it gives up its subscriptions and works off what its broker session still holds. */
+struct instance *instance_sibling(const struct instance *instance, uint32_t replica);      /* of the same pipeline; NULL: there is none */
+/* `first`, a replica 0, and its siblings would keep what they remember if their pipeline became `next`, with another number of replicas. */
+bool cut_can_lead_to(const struct control *c, const struct instance *first, const struct spec_pipeline *next);
 bool instance_is_draining(const struct instance *instance);
 /* Connectors of the cluster that a program uses, and its dead letter connector last, each once, with the contents that it knows. `out` may be
  * NULL. At most out_max are stored; returns how many there are. */

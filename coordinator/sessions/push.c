@@ -129,6 +129,33 @@ static struct run_standby standby_of(const struct control *control, const struct
                                   .may_fence = control->format >= CONTROL_FORMAT_FENCE };
 }
 
+/* The state at a marker is asked for by the id of the cut, and for no epoch. */
+static const char *share_urls(const struct instance *first, uint32_t count, struct arena *arena)
+{
+    OWNED(text_builder) urls = { 0 };
+    for (uint32_t i = 0; i < count; i++) {
+        const struct instance *instance = instance_sibling(first, i);
+        const struct worker *worker = instance == NULL ? NULL : instance->current.worker;
+        if (worker != NULL && !worker_is_lost(worker) && worker->address != NULL) append_url(instance, worker, "state", first->cut.id, 0, &urls);
+        else text_append_cstr(&urls, i == 0 ? "-" : " -");
+    }
+    return arena_text(arena, text_builder_view(&urls)).data;
+}
+
+static struct run_cut cut_of(const struct instance *instance, const struct spec_pipeline *pipeline, struct arena *arena)
+{
+    const struct instance *first = pipeline->partition_key == NULL ? NULL : instance_sibling(instance, 0);
+    if (first == NULL || first->cut.phase == RUN_CUT_NONE) return (struct run_cut){ 0 };
+    OWNED(text_builder) topic = { 0 };
+    text_append_format(&topic, RUN_CUT_TOPICS "%s/%" PRIu64, first->pipeline_id, first->cut.id);
+    struct run_cut cut = { .phase = first->cut.phase, .id = first->cut.id, .from = first->cut.from, .to = first->cut.to,
+                           .topic = arena_text(arena, text_builder_view(&topic)).data };
+    uint32_t members = cut.from > cut.to ? cut.from : cut.to;
+    if (cut.phase == RUN_CUT_NOW && instance->replica >= members) cut.phase = RUN_CUT_OVER;        /* of an update that was superseded: it never had a share */
+    if (cut.phase == RUN_CUT_NOW) cut.urls = share_urls(first, members, arena);
+    return cut;
+}
+
 static const char *name_of(const struct spec_pipeline *pipeline, uint32_t replica, struct arena *arena)
 {
     OWNED(text_builder) name = { 0 };
@@ -150,6 +177,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .is_held = is_held(instance, epoch), .must_reach = is_held(instance, epoch) && instance_must_reach(instance),
         .is_draining = program.is_draining, .origin = origin_of(control, instance, epoch, arena),
         .is_standby = is_standby(instance, epoch), .standby = standby_of(control, instance, epoch, arena),
+        .cut = cut_of(instance, pipeline, arena),
     };
     former_of(control, instance, pipeline, arena, &assignment);
     return assignment;

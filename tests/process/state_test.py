@@ -358,10 +358,6 @@ def test_replicas_remember_by_their_partition_key_or_are_refused():
         wanted = [{"first": at, "seq": at + 4 * devices, "sum": 5 * at + 10 * devices} for at in sorted(firsts)]
         assert sorted(results.results["out/fives"], key=lambda r: r["first"]) == wanted
         assert cluster.events_of("state_lost") == []
-        answer = api.put("pipeline-groups/g?wait=9", {"name": "g", "pipelines": [{**pipeline, "replicas": 2, "source": KEYED}]})
-        assert answer.json["status"] == "running"
-        lost = wait_until(lambda: cluster.events_of("state_lost"), 10, "the replicas that stay to begin anew")
-        assert {e["why"] for e in lost} == {"the update changed how replicas share events out: Fives"}
 
 
 def test_an_update_keeps_what_the_streams_that_stay_remember():

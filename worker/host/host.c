@@ -177,7 +177,7 @@ static void entry_open_next(struct entry *entry)
     if (entry->former_standby != 0 || entry->follower != NULL || entry_awaits_state(entry)) return;
     struct instance *instance = entry->next;
     struct host *host = entry->host;
-    entry_drop_state(entry);             /* from here on it is of the past */
+    entry_use_up_state(entry);
     entry_look_at_disk(entry, instance);
     entry->next = NULL;
     entry->instance = instance;
@@ -242,7 +242,8 @@ static void entry_close_instance(struct entry *entry, bool forget_session)
     entry->is_instance_closing = true;
     bool is_kept = !entry->host->is_closing || entry->instance->state_dir != NULL;
     bool has_heir = !forget_session && is_kept && pipeline_can_remember(entry->instance->pipeline);
-    instance_post(entry->instance, forget_session ? close_forgetting : has_heir ? close_handing_over : close_keeping);
+    bool is_cut = entry->next != NULL && entry->next->cut.phase == RUN_CUT_NOW && entry->instance->cut.phase == RUN_CUT_AHEAD;
+    instance_post(entry->instance, forget_session ? close_forgetting : !has_heir ? close_keeping : is_cut ? cut_close : close_handing_over);
 }
 void entry_replace_now(struct entry *entry)
 {

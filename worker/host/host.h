@@ -84,7 +84,7 @@ void host_forget_epochs(struct host *host);
 void host_take_state(struct host *host, const char *pipeline_id, struct bytes_buffer *state, const char *error);
 struct host_state_request {
     uint64_t epoch;                      /* that ran here, or a later one that did */
-    uint64_t for_epoch;                  /* that goes on from it: once it has the last piece, no other gets any */
+    uint64_t for_epoch;                  /* that goes on from it: once it has the last piece, no other gets any. 0: `epoch` is the id of a cut */
     size_t from;                         /* offset */
 };
 struct host_state_piece {                /* borrowed until the next call into the host */

@@ -65,6 +65,8 @@ struct savepoint {                       /* what the instance that ran here last
     struct bytes_buffer bytes;           /* empty: nothing */
     uint64_t epoch;                      /* of that instance; 0: nothing is kept */
     uint64_t given_to;                   /* epoch that goes on from it on another worker; 0: none */
+    uint64_t cut;                        /* id of the one that was ahead of that instance: all replicas read it then. 0: none was */
+    const char *cut_lack;                /* as struct cut has it */
     uint64_t given_bytes;                /* so far */
     uint64_t until_ms;
     const char *why_not;                 /* it could not be kept; NULL: it is */
@@ -93,7 +95,7 @@ struct entry {                           /* one pipeline_id; stays for a while a
     struct run_origin origin;
     char *origin_urls;
     uint64_t fetching_for;               /* epoch for which the state is on its way; 0: it is not */
-    uint64_t fetching;                   /* epoch whose state that is */
+    uint64_t fetching;                   /* epoch whose state that is; 0: it is another replica's */
     struct state_job *reading;           /* has `next` meanwhile */
     struct savepoint savepoint;
     bool is_standby;                     /* held: it may follow */
@@ -157,6 +159,7 @@ void entry_say_waiting(struct entry *entry);             /* `reaching`: what `ne
 /* host_savepoint.c */
 void entry_keep_state(struct entry *entry);              /* its instance has closed; entry_on_instance_closed follows, now or later */
 void entry_drop_state(struct entry *entry);
+void entry_use_up_state(struct entry *entry);            /* `next` opens: from here on it is of the past */
 void entry_set_origin(struct entry *entry, const struct run_origin *origin);
 void entry_say_state_lost(struct entry *entry, const char *why);         /* of `next` */
 void entry_overtake_reading(struct entry *entry);        /* `next` is not wanted any more */

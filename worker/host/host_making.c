@@ -59,6 +59,8 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
     to->group = copy_cstr(arena, from->group == NULL ? "" : from->group);
     to->name = copy_cstr(arena, from->name);
     to->partition_key = copy_cstr(arena, from->partition_key);
+    to->cut.topic = copy_cstr(arena, from->cut.topic);
+    to->cut.urls = copy_cstr(arena, from->cut.urls);
     to->state_disk = copy_cstr(arena, from->state_disk);
     to->source = copy_cstr(arena, from->source);
     to->connectors = copy_connectors(arena, from->connectors, from->connectors_count);
@@ -82,6 +84,7 @@ static void inherit_former(struct making_job *job, const struct run_former *form
     spec.connectors = former->connectors;
     spec.connectors_count = former->connectors_count;
     spec.partition_key = former->partition_key;
+    spec.cut = (struct run_cut){ 0 };
     spec.has_run = former->has_run;
     spec.replicas = former->replicas > spec.replica ? former->replicas : spec.replica + 1;
     spec.dead_letter = (struct run_dead_letter){ 0 };

@@ -17,6 +17,8 @@
 #define KEPT_MS 60000u                   /* the next owner asks at once */
 #define LOOK_MS 10000u
 #define FENCE_NAME "$fence"              /* in the place of a client id, so that a version that does not know it skips it */
+#define MARKER_NAME "$marker"            /* the same: cut.last_input of one that stopped at the marker */
+#define CUT_NAME "$cut"                  /* cut.made_to */
 
 struct state_job {                       /* on the thread pool: a large state takes longer than a loop may stand still */
     uv_work_t work;
@@ -53,6 +55,14 @@ void entry_drop_state(struct entry *entry)
     list_remove(&savepoint->node);
     bytes_buffer_free(&savepoint->bytes);
     *savepoint = (struct savepoint){ 0 };
+}
+void entry_use_up_state(struct entry *entry)
+{
+    const struct cut *cut = &entry->next->cut;
+    bool is_unsaid = cut->phase == RUN_CUT_NOW && cut->made_to == 0 && entry->state_lost == NULL;
+    if (is_unsaid) entry_say_state_lost(entry, "it lost its worker while the number of replicas changed");
+    if (cut->phase == RUN_CUT_NOW && entry->savepoint.cut == cut->id) entry->savepoint.given_to = entry->epoch;      /* other replicas may still come for it */
+    else entry_drop_state(entry);
 }
 static void drop_oldest(struct host *host)
 {
@@ -108,9 +118,12 @@ static void write_recent(const struct instance *instance, struct bytes_buffer *o
 {
     for (uint32_t i = 0; i < instance->lanes_count; i++) write_session(instance->lanes[i].client_id, instance->lanes[i].made, &instance->lanes[i].recent, out);
     write_session(FENCE_NAME, instance->fence.unread, &(struct recent){ 0 }, out);
+    write_session(MARKER_NAME, instance->cut.is_reached ? instance->cut.last_input : 0, &(struct recent){ 0 }, out);
+    write_session(CUT_NAME, instance->cut.made_to, &(struct recent){ 0 }, out);
     bytes_buffer_append(out, &(uint32_t){ 0 }, sizeof(uint32_t));
 }
-static bool read_recent(struct instance *instance, struct bytes *in)
+/* `instance` NULL: of another replica; only *last_input is read. */
+static bool read_recent(struct instance *instance, struct bytes *in, uint64_t *last_input)
 {
     uint32_t length;
     struct bytes id;
@@ -119,11 +132,15 @@ static bool read_recent(struct instance *instance, struct bytes *in)
         if (length == 0) return true;
         if (!bytes_cut(in, length, &id)) return false;
         struct text client_id = text_slice((const char *)id.data, length);
-        for (uint32_t i = 0; i < instance->lanes_count; i++)
+        for (uint32_t i = 0; instance != NULL && i < instance->lanes_count; i++)
             if (text_is(client_id, instance->lanes[i].client_id)) lane = &instance->lanes[i];
         bool is_read = bytes_take(in, &lane->made, sizeof lane->made) && recent_read(&lane->recent, in);
         recent_free(&nobody.recent);
-        if (!is_read || (text_is(client_id, FENCE_NAME) && !fence_take_unread(&instance->fence, nobody.made))) return false;
+        if (!is_read) return false;
+        if (text_is(client_id, MARKER_NAME)) *last_input = nobody.made;
+        if (instance == NULL) continue;
+        if (text_is(client_id, CUT_NAME) && nobody.made == instance->shared_among) instance->cut.made_to = nobody.made;
+        if (text_is(client_id, FENCE_NAME) && !fence_take_unread(&instance->fence, nobody.made)) return false;
     }
     return false;
 }
@@ -135,13 +152,20 @@ void instance_write_memory(const struct instance *instance, struct bytes_buffer 
     write_recent(instance, out);
     pipeline_write_state(instance->pipeline, out);
 }
-/* All of it, or nothing. */
-int instance_read_memory(struct instance *instance, struct bytes in, struct text_builder *forgotten)
+/* All that stands before the engine's state. `instance` as for read_recent. */
+static bool read_deliveries(struct instance *instance, struct bytes *in, uint64_t *last_input)
 {
     struct bytes owed;
     uint64_t length;
-    bool is_read = bytes_take(&in, &length, sizeof length) && bytes_cut(&in, length, &owed) && instance_take_owed(instance, owed) &&
-                   read_recent(instance, &in);
+    *last_input = 0;
+    if (!bytes_take(in, &length, sizeof length) || !bytes_cut(in, length, &owed)) return false;
+    return (instance == NULL || instance_take_owed(instance, owed)) && read_recent(instance, in, last_input);
+}
+/* All of it, or nothing. */
+int instance_read_memory(struct instance *instance, struct bytes in, struct text_builder *forgotten)
+{
+    uint64_t last_input;
+    bool is_read = read_deliveries(instance, &in, &last_input);
     int rc = !is_read ? ERR_CORRUPT : pipeline_has_state(instance->pipeline) ? pipeline_replace_state(instance->pipeline, in)
                                                                              : pipeline_read_state(instance->pipeline, in, forgotten);
     if (rc == 0) return 0;
@@ -160,6 +184,10 @@ static void on_written(uv_work_t *work, int status UNUSED)
     struct entry *entry = job->entry;
     if (job->instance->epoch == entry->epoch) entry->has_state |= pipeline_has_state(job->instance->pipeline);
     keep(entry, job->instance->epoch, &job->bytes);
+    if (entry->savepoint.epoch != 0 && job->instance->cut.phase == RUN_CUT_AHEAD) {
+        entry->savepoint.cut = job->instance->cut.id;
+        entry->savepoint.cut_lack = job->instance->cut.lack;
+    }
     job_end(job);
     entry_on_instance_closed(entry);
 }
@@ -215,6 +243,7 @@ static void on_read_done(uv_work_t *work, int status UNUSED)
         entry->next = job->instance;
         entry->next->has_no_journal = job->is_journal && job->rc == ERR_NOT_FOUND;
         entry->next->is_state_settled = !entry->next->has_no_journal;
+        if (job->forgotten.length > 0 && entry->next->cut.lack != NULL) text_append_format(&job->forgotten, "; %s", entry->next->cut.lack);
         if (entry->next->has_no_journal) job->forgotten.length = 0;
         else if (job->rc != 0) (void)begin_anew(entry, job->forgotten.length > 0 ? text_builder_cstr(&job->forgotten) : err_text(job->rc));
         else if (job->forgotten.length > 0) (void)begin_anew(entry, text_builder_cstr(&job->forgotten));
@@ -242,16 +271,101 @@ void entry_overtake_reading(struct entry *entry)
 {
     if (entry->reading != NULL) entry->reading->is_overtaken = true;
 }
-static bool fetch(struct entry *entry)
+static bool fetch(struct entry *entry, const struct run_origin *from)
 {
     struct host *host = entry->host;
     entry->fetching_for = entry->epoch;
-    entry->fetching = entry->origin.epoch;
+    entry->fetching = from->epoch;
     entry->tasks++;
     host->jobs++;
-    host->events.fetch_state(host->events.self, entry->pipeline_id, &entry->origin);
+    host->events.fetch_state(host->events.self, entry->pipeline_id, from);
     return true;
 }
+
+/* ---- gathering: after a cut, its share of what each replica remembered, one after the other ------------------------------- */
+static void skip_share(struct cut *cut, const char *why)
+{
+    if (cut->failure.length == 0) text_append_format(&cut->failure, "the number of replicas changed without the state of replica %u: %s", cut->gathered, why);
+    cut->gathered++;
+}
+/* NULL: it is taken. A broker that gave two sessions another order shows by what came last, as a rule. */
+static const char *take_share(struct instance *instance, struct bytes in)
+{
+    struct cut *cut = &instance->cut;
+    uint64_t last_input;
+    if (!read_deliveries(cut->gathered == instance->replica ? instance : NULL, &in, &last_input)) return "it cannot be read";
+    if (cut->failure.length > 0) return "";
+    if (last_input == 0) return "it did not stop at the marker";
+    if (cut->last_input == CUT_NO_INPUT) cut->last_input = last_input;
+    if (last_input != CUT_NO_INPUT && last_input != cut->last_input) return "the broker gave it its inputs in another order than the others";
+    int rc = pipeline_take_share(instance->pipeline, in, (struct pipeline_share){ cut->gathered, cut->from }, &cut->forgotten);
+    if (rc == ERR_CONFLICT) return "it remembers values of another replica, as injected events can make it";
+    return rc == 0 ? NULL : "it cannot be read, or there are too many partitions for one replica";
+}
+static void on_gather(uv_work_t *work)
+{
+    struct state_job *job = container_of(work, struct state_job, work);
+    struct cut *cut = &job->instance->cut;
+    const char *why = take_share(job->instance, bytes_buffer_view(cut->gathered == job->instance->replica ? &job->entry->savepoint.bytes : &job->bytes));
+    bytes_buffer_free(&job->bytes);
+    if (why != NULL) skip_share(cut, why);
+    else cut->gathered++;
+}
+static void on_gathered(uv_work_t *work, int status UNUSED)
+{
+    struct state_job *job = container_of(work, struct state_job, work);
+    struct entry *entry = job->entry;
+    struct host *host = entry->host;
+    entry->reading = NULL;
+    if (job->is_overtaken) instance_free(job->instance);
+    else entry->next = job->instance;
+    job_end(job);
+    entry_go_on(entry);
+    host_finish_if_closed(host);
+}
+/* Takes *state. */
+static bool read_share(struct entry *entry, struct bytes_buffer *state)
+{
+    entry->reading = job_new(entry, entry->next);
+    entry->reading->bytes = *state;
+    *state = (struct bytes_buffer){ 0 };
+    entry->next = NULL;
+    INVARIANT(uv_queue_work(entry->host->control_loop, &entry->reading->work, on_gather, on_gathered) == 0);
+    return true;
+}
+static bool fetch_share(struct entry *entry, const struct cut *cut)
+{
+    struct text url, left = text_of(cut->urls);
+    for (uint32_t i = 0; i <= cut->gathered; i++) (void)text_cut(left, ' ', &url, &left);
+    if (url.length <= 1 || entry->host->events.fetch_state == NULL) return false;
+    OWNED(text_builder) copy = { 0 };
+    text_append(&copy, url);
+    return fetch(entry, &(struct run_origin){ .urls = text_builder_cstr(&copy) });
+}
+/* All are asked, also when it is in vain: so none takes events by the old number any more when this one subscribes with the new one. */
+static bool gather(struct entry *entry)
+{
+    struct instance *next = entry->next;
+    struct cut *cut = &next->cut;
+    if (entry->savepoint.cut_lack != NULL && cut->failure.length == 0)
+        text_append_format(&cut->failure, "the number of replicas changed, and %s", entry->savepoint.cut_lack);
+    for (; cut->gathered < cut_members(cut); skip_share(cut, "its worker is gone"))
+        if (cut->gathered == next->replica ? read_share(entry, &(struct bytes_buffer){ 0 }) : fetch_share(entry, cut)) return true;
+    struct text_builder *lost = cut->failure.length > 0 ? &cut->failure : &cut->forgotten;
+    if (cut->failure.length > 0) pipeline_forget(next->pipeline);
+    cut->made_to = cut->failure.length > 0 ? 0 : cut->to;
+    if (lost->length > 0) entry_say_state_lost(entry, text_builder_cstr(lost));
+    next->is_state_settled = entry->has_news = true;
+    entry->has_state = next->has_told_state = pipeline_has_state(next->pipeline);
+    return false;
+}
+static void take_fetched_share(struct entry *entry, struct bytes_buffer *state, const char *error)
+{
+    if (error == NULL) (void)read_share(entry, state);
+    else skip_share(&entry->next->cut, error);
+}
+
+/* ---- from where ---------------------------------------------------------------------------------------------------------- */
 /* Of several epochs that ran here the newest one counts; a newer one than the coordinators have heard of, too. */
 bool entry_awaits_state(struct entry *entry)
 {
@@ -259,9 +373,12 @@ bool entry_awaits_state(struct entry *entry)
     const struct run_origin *origin = &entry->origin;
     if (entry->fetching_for != 0 || entry->reading != NULL) return true;
     if (entry->next->is_state_settled || !pipeline_can_remember(entry->next->pipeline)) return false;
-    if (savepoint->epoch > 0 && savepoint->epoch >= origin->epoch && savepoint->given_to == 0) return read_savepoint(entry);
+    const struct cut *cut = &entry->next->cut;
+    bool is_here = savepoint->epoch > 0 && savepoint->epoch >= origin->epoch && savepoint->given_to == 0;
+    if (cut->phase == RUN_CUT_NOW && (cut->gathered > 0 || (is_here && savepoint->cut == cut->id))) return gather(entry);
+    if (is_here) return read_savepoint(entry);
     if (entry->host->state_dir != NULL && !entry->next->has_no_journal && origin->epoch > 0) return read_next(entry, true);
-    if (origin->urls != NULL && entry->host->events.fetch_state != NULL) return fetch(entry);
+    if (origin->urls != NULL && entry->host->events.fetch_state != NULL) return fetch(entry, origin);
     return origin->has_state && !begin_anew(entry, "the worker that had it is gone");
 }
 void host_take_state(struct host *host, const char *pipeline_id, struct bytes_buffer *state, const char *error)
@@ -271,9 +388,11 @@ void host_take_state(struct host *host, const char *pipeline_id, struct bytes_bu
     entry->fetching_for = 0;
     entry->tasks--;
     host->jobs--;
-    if (error == NULL) keep(entry, entry->fetching, state);
-    else if (entry->next != NULL && entry->epoch == asked_for && entry->origin.has_state) (void)begin_anew(entry, error);
-    else if (entry->next != NULL && entry->epoch == asked_for) entry->next->is_state_settled = true;
+    bool is_awaited = entry->next != NULL && entry->epoch == asked_for;
+    if (entry->fetching != 0 && error == NULL) keep(entry, entry->fetching, state);
+    else if (is_awaited && entry->fetching == 0) take_fetched_share(entry, state, error);
+    else if (is_awaited && entry->origin.has_state) (void)begin_anew(entry, error);
+    else if (is_awaited) entry->next->is_state_settled = true;
     bytes_buffer_free(state);
     entry_go_on(entry);
     host_finish_if_closed(host);
@@ -291,20 +410,31 @@ void host_set_origin(struct host *host, const char *pipeline_id, uint64_t epoch,
 }
 
 /* ---- giving -------------------------------------------------------------------------------------------------------------- */
+static int may_give_share(const struct entry *entry, uint64_t cut)
+{
+    if (cut != 0 && entry->savepoint.cut == cut) return entry->savepoint.why_not != NULL ? ERR_TOO_BIG : 0;
+    return entry->instance != NULL && entry->instance->cut.phase == RUN_CUT_AHEAD && entry->instance->cut.id == cut ? ERR_BUSY : ERR_NOT_FOUND;
+}
+static int may_give_all(const struct entry *entry, const struct host_state_request *request)
+{
+    const struct savepoint *savepoint = &entry->savepoint;
+    if (entry->fetching_for != 0 || (entry->instance != NULL && entry->instance->epoch < request->for_epoch)) return ERR_BUSY;
+    if (savepoint->epoch < request->epoch || savepoint->epoch >= request->for_epoch) return ERR_NOT_FOUND;
+    if (savepoint->why_not != NULL) return ERR_TOO_BIG;
+    return savepoint->given_to != 0 && savepoint->given_to != request->for_epoch ? ERR_CONFLICT : 0;
+}
 int host_give_state(struct host *host, const char *pipeline_id, const struct host_state_request *request, struct host_state_piece *out)
 {
     struct entry *entry = host_entry(host, pipeline_id);
     if (entry == NULL) return ERR_NOT_FOUND;
     struct savepoint *savepoint = &entry->savepoint;
-    if (entry->fetching_for != 0 || (entry->instance != NULL && entry->instance->epoch < request->for_epoch)) return ERR_BUSY;
-    if (savepoint->epoch < request->epoch || savepoint->epoch >= request->for_epoch) return ERR_NOT_FOUND;
-    if (savepoint->why_not != NULL) return ERR_TOO_BIG;
-    if (savepoint->given_to != 0 && savepoint->given_to != request->for_epoch) return ERR_CONFLICT;
+    int rc = request->for_epoch == 0 ? may_give_share(entry, request->epoch) : may_give_all(entry, request);
+    if (rc != 0) return rc;
     if (request->from > savepoint->bytes.length) return ERR_INVALID;
     size_t left = savepoint->bytes.length - request->from;
     *out = (struct host_state_piece){ .bytes = bytes_of(savepoint->bytes.data + request->from, left), .total = savepoint->bytes.length };
     if (left > LIMIT_STATE_PIECE_BYTES) out->bytes.length = LIMIT_STATE_PIECE_BYTES;
-    else savepoint->given_to = request->for_epoch;
+    else if (request->for_epoch != 0) savepoint->given_to = request->for_epoch;
     savepoint->given_bytes = request->from;
     return 0;
 }

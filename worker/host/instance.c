@@ -52,8 +52,6 @@ static void lane_report(struct lane *lane, enum report_kind kind, enum connectio
 }
 
 /* ---- attempts ------------------------------------------------------------------------------------------------------------ */
-static void instance_arm_timer(struct instance *instance);
-
 /* false: the broker is away, and it is another one's turn to see whether it is back. */
 static bool lane_may_go(struct lane *lane)
 {
@@ -107,11 +105,12 @@ static void on_timer(uv_timer_t *timer)
         else if (is_due) lane_try(lane);
         lane_check_slow(lane, now_ms);
     }
+    if (instance->cut.until_ms != 0 && instance->cut.until_ms <= now_ms) cut_on_time(instance);
     instance_arm_timer(instance);
 }
-static void instance_arm_timer(struct instance *instance)
+void instance_arm_timer(struct instance *instance)
 {
-    uint64_t now_ms = uv_now(&instance->thread->loop), at_ms = UINT64_MAX;
+    uint64_t now_ms = uv_now(&instance->thread->loop), at_ms = instance->cut.until_ms == 0 ? UINT64_MAX : instance->cut.until_ms;
     if (instance->is_closing) return;            /* the timer is that of the close */
     for (uint32_t i = 0; i < instance->lanes_count; i++) {
         const struct lane *lane = &instance->lanes[i];
@@ -386,7 +385,8 @@ static void on_subscribed(void *self, int result, const char *reason)
 {
     struct lane *lane = self;
     if (lane->phase != LANE_SUBSCRIBING) return;
-    if (result == 0 && lane->instance->is_draining && !lane->is_leaving) {       /* it was told to while it subscribed */
+    bool has_to_leave = lane->instance->is_draining && !lane->is_leaving;        /* it was told to while it subscribed */
+    if (result == 0 ? has_to_leave : cut_on_refused(lane)) {
         lane_subscribe(lane);
         return;
     }
@@ -490,6 +490,7 @@ void instance_open(struct instance *instance)
         uint64_t first = lane->connection == NULL || lane->connection->outbox == NULL ? 0 : outbox_first_number(lane->connection->outbox);
         lane_release(lane, first > 0 ? first - 1 : lane->made);
     }
+    pipeline_join_shares(instance->pipeline);
     journal_open(instance);
     fence_open(instance);
     instance_batch_end(instance);                           /* what it remembers already is to be seen */

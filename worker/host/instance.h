@@ -13,6 +13,7 @@
 #include "worker/engine/pipeline.h"
 #include "worker/engine/gap_watch.h"
 #include "worker/host/broker_gate.h"
+#include "worker/host/cut.h"
 #include "worker/host/fence.h"
 #include "worker/host/host.h"
 #include "worker/host/recent.h"
@@ -94,6 +95,7 @@ struct lane {                            /* one connection of an instance; sever
     struct connect_turn turn;
     struct gate_turn gate;
     uint64_t former_until_ms;            /* is_former: loop time when the broker will have ended the session by itself */
+    bool has_marker;                     /* its last filter is that of a cut, and the instance stops when the marker comes */
     bool is_leaving;                     /* the subscriptions of this connection are given up, as far as asked for */
     bool is_drained;                     /* its broker session is empty and stays so */
     bool is_allowed;                     /* may connect: from the assignment, then anew after each end */
@@ -212,6 +214,7 @@ struct instance {
     struct following *following;         /* follower.c: it has no connections and is the standby of another one; NULL: it is not */
     struct follower_link *deaf_link;     /* by which it followed, until it has looked for a fence; NULL: none */
     struct fence fence;
+    struct cut cut;
     uint64_t outputs_hash;               /* of what its engine has published since the copy for a standby was made */
     struct journal *journal;             /* journal.c; NULL: what it remembers is not on disk */
     const char *state_dir;               /* for that; NULL: none */
@@ -268,6 +271,7 @@ void instance_look_settled(struct instance *instance);   /* is_settling ends if 
 void instance_inject(struct instance *instance, struct injection *injection);
 void instance_report(struct instance *instance, struct instance_report *report);     /* takes report */
 void instance_report_kind(struct instance *instance, enum report_kind kind);         /* one that says nothing more */
+void instance_arm_timer(struct instance *instance);      /* for what its lanes and its cut wait for */
 void lane_unmute(const struct lane *lane);
 
 /* ---- the data path (instance_data.c): data thread ---- */

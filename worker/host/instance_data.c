@@ -230,6 +230,7 @@ static bool lane_has_room(const struct lane *lane)
 }
 static bool instance_has_room(const struct instance *instance)
 {
+    if (instance->cut.is_reached) return false;
     if (instance->is_settling || fence_is_unread(&instance->fence) || (instance->standby != NULL && !standby_has_room(instance))) return false;
     for (uint32_t i = 0; i < instance->lanes_count; i++)
         if (!lane_has_room(&instance->lanes[i])) return false;
@@ -314,7 +315,9 @@ void lane_on_message(void *self, const struct connection_message *message)
         lane->received_wall_ms = clock_event_ms();
     }
     instance->cause = ++instance->taken;
-    bool is_new = lane_take(lane, message, lane->received_wall_ms);
+    struct connection_message room;
+    const struct connection_message *input = instance->shared_among > 0 ? cut_look(lane, message, &room) : message;
+    bool is_new = input != NULL && lane_take(lane, input, lane->received_wall_ms);
     if (is_new && instance->processing_seconds != NULL)
         metric_observe(instance->processing_seconds, (double)(clock_monotonic_ns() - message->received_ns) / 1e9);
     if (instance->has_letters) instance_send_letters(instance);

@@ -56,7 +56,7 @@ static int make_program(struct making *m)
                                    .connectors_count = spec->connectors_count, .files = m->spec->files, .was_accepted = !m->spec->is_local,
                                    .has_clauses = true };
     struct pipeline_options pipeline_options = { .on_output = instance_on_output, .self = m->instance,
-                                                 .partition_key = m->instance->partition_key, .replica = spec->replica, .replicas = spec->replicas,
+                                                 .partition_key = m->instance->partition_key, .replica = spec->replica, .replicas = m->instance->shared_among,
                                                  .outputs_at_once = OUTPUTS_AT_ONCE, .seed = rng_seed_from_system() };
     int rc = vpl_compile(&m->instance->program, text_of(spec->source), &options, &diagnostics);
     if (rc == 0) rc = pipeline_create(&m->instance->pipeline, m->instance->program, &pipeline_options, &diagnostics);
@@ -455,7 +455,8 @@ static void make_identity(struct instance *instance, const struct instance_spec 
     instance->replica = spec->replica;
     instance->replicas = spec->replicas;
     instance->partition_key = spec->partition_key == NULL ? NULL : mem_strdup(spec->partition_key);
-    if (spec->partition_key != NULL) instance->shared_among = spec->replicas > 1 ? spec->replicas : 1;
+    uint32_t replicas = spec->cut.phase == RUN_CUT_NONE ? spec->replicas : run_cut_replicas(&spec->cut);
+    if (spec->partition_key != NULL) instance->shared_among = replicas > 1 ? replicas : 1;
     instance->epoch = spec->epoch;
     instance->is_one_of_many = spec->replicas > 1 && spec->partition_key == NULL;
     text_append_format(&label, "%s%s%s", spec->group, spec->group[0] == '\0' ? "" : "/", spec->name);
@@ -470,6 +471,17 @@ static void make_disk(struct instance *instance, const struct instance_spec *fro
     instance->is_state_synced = is_asked ? text_is(disk, "sync") : from->is_state_synced;
     instance->lacks_disk = is_asked && from->state_dir == NULL && instance->has_memory;
 }
+/* Its replicas change their number one after the other, and begin anew. */
+static int create_without_cut(struct instance **out, const struct instance_spec *spec, const char *lack, struct text_builder *why)
+{
+    struct run_assignment assignment = *spec->spec;
+    struct instance_spec plain = *spec;
+    assignment.cut = (struct run_cut){ 0 };
+    plain.spec = &assignment;
+    int rc = instance_create(out, &plain, why);
+    if (rc == 0 && spec->spec->cut.phase == RUN_CUT_AHEAD) (*out)->cut.lack = lack;
+    return rc;
+}
 int instance_create(struct instance **out, const struct instance_spec *spec, struct text_builder *why)
 {
     struct instance *instance = mem_zalloc(sizeof *instance);
@@ -482,9 +494,10 @@ int instance_create(struct instance **out, const struct instance_spec *spec, str
     if (rc == 0) make_sessions(&making);
     if (rc == 0) count_qos_2_sinks(instance);
     if (rc == 0) make_disk(instance, spec);
-    if (rc != 0) {
+    const char *lack = rc == 0 ? cut_make(instance, &spec->spec->cut) : NULL;
+    if (rc != 0 || lack != NULL) {
         instance_free(instance);
-        return rc;
+        return rc != 0 ? rc : create_without_cut(out, spec, lack, why);
     }
     *out = instance;
     return 0;
@@ -502,6 +515,7 @@ void instance_free(struct instance *instance)
     free(instance->lanes);
     free(instance->lane_of_connector);
     free(instance->lane_of_subscription);
+    cut_free(&instance->cut);
     tracer_free(instance->tracer);
     pipeline_free(instance->pipeline);
     program_free(instance->program);

@@ -49,7 +49,7 @@ int tracer_start(struct instance *instance)
     uint32_t subscriptions;
     struct tracer *tracer = mem_zalloc(sizeof *tracer);
     struct pipeline_options options = { .on_output = on_output, .on_reason = on_reason, .self = tracer, .partition_key = instance->partition_key,
-                                        .replica = instance->replica, .replicas = instance->replicas, .seed = rng_seed_from_system() };
+                                        .replica = instance->replica, .replicas = instance->shared_among, .seed = rng_seed_from_system() };
     int rc = pipeline_create(&tracer->pipeline, instance->program, &options, &why);
     if (rc != 0) {
         free(tracer);

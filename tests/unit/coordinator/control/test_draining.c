@@ -297,3 +297,66 @@ TEST(the_list_of_what_was_tried_has_an_end_and_keeps_what_ran_first)
     }
     world_free(&w);
 }
+
+/* ---- replicas that remember: the cut ---- */
+static const struct cut_record *start_remembering(struct world *w, const char *spec)
+{
+    start(w, spec);
+    (void)world_says(w, "p#0", 0, 0);
+    return &world_instance(w, "p#0")->cut;
+}
+
+static void runs(struct world *w, const char *name)
+{
+    const struct instance *instance = world_instance(w, name);
+    CHECK_INT(world_report(w, instance->current.worker->id, "g", name, instance->current.epoch, RUN_RUNNING), 0);
+}
+
+TEST(the_cut_is_ordered_when_all_look_out_for_it_and_nobody_leaves_before_it_is_over)
+{
+    struct world w;
+    const struct cut_record *cut = start_remembering(&w, KEYED(3));
+    CHECK_INT(world_put(&w, KEYED(2), NULL), 0);
+    runs(&w, "p#1");
+    runs(&w, "p#0");
+    CHECK(cut->phase == RUN_CUT_AHEAD && cut->from == 3);
+    check_snapshot(&w);
+    runs(&w, "p#2");
+    CHECK(cut->phase == RUN_CUT_NOW && cut->to == 2);
+    CHECK_STR(world_show(&w, "p#2"), "p#2 Deploying w1@3");
+    runs(&w, "p#0");
+    runs(&w, "p#1");
+    CHECK(!instance_is_draining(world_instance(&w, "p#2")));
+    runs(&w, "p#2");
+    CHECK(cut->phase == RUN_CUT_OVER && instance_is_draining(world_instance(&w, "p#2")));
+    check_snapshot(&w);
+    world_free(&w);
+}
+
+TEST(an_update_that_is_taken_back_makes_no_cut_and_one_that_is_superseded_makes_one)
+{
+    struct world w;
+    const struct cut_record *cut = start_remembering(&w, KEYED(2));
+    CHECK_INT(world_put(&w, KEYED(3), NULL), 0);
+    runs(&w, "p#2");
+    CHECK_INT(world_report(&w, "w2", "g", "p#1", world_instance(&w, "p#1")->current.epoch, RUN_FAILED), 0);
+    world_settle(&w);
+    CHECK(cut->phase == RUN_CUT_NONE && instance_is_draining(world_instance(&w, "p#2")));
+    CHECK_INT(world_says(&w, "p#0", 0, 0), 0);
+    CHECK_INT(world_put(&w, KEYED(5), NULL), 0);
+    runs(&w, "p#4");
+    CHECK_INT(world_put(&w, KEYED(3), NULL), 0);
+    for (uint32_t step = 0; step < 4; step++) world_settle(&w);      /* each that stays, and the cut */
+    CHECK(cut->phase == RUN_CUT_OVER && cut->from == 2 && cut->to == 3);
+    world_free(&w);
+}
+
+TEST(no_cut_is_made_while_a_coordinator_does_not_know_of_cuts)
+{
+    struct world w;
+    const struct cut_record *cut = start_remembering(&w, KEYED(2));
+    w.control->format = CONTROL_FORMAT_CUT - 1;
+    CHECK_INT(world_put(&w, KEYED(3), NULL), 0);
+    CHECK(cut->phase == RUN_CUT_NONE);
+    world_free(&w);
+}

@@ -104,3 +104,21 @@ TEST_EACH_CLIENT(without_identifiers_a_backlog_is_shared_out_as_now)
     expect_no_more(&scene);
     scene_close(&scene);
 }
+
+TEST(a_replica_that_is_left_alone_at_the_marker_goes_on_by_the_number_of_before)
+{
+    struct scene scene;
+    rig_client = "native";
+    scene_open(&scene, NULL);
+    struct rig_start start = { .epoch = ++scene.epoch, .broker = &scene.broker, .replicas = 5, .partition_key = "n",
+                               .source = "stream Out = Reading.from(mq, topic: \"in\").partition_by(n).limit(1).to(mq, topic: \"out\")\n",
+                               .cut = { .phase = RUN_CUT_AHEAD, .id = 7, .from = 2, .to = 2, .topic = RUN_CUT_TOPICS "p1/7" } };
+    CHECK_INT(rig_start(&scene.rig, &start), 0);
+    CHECK(rig_until_state(&scene.rig, RUN_RUNNING));
+    CHECK(peer_publish(&scene.in, start.cut.topic, "cut"));
+    send_step(&scene);
+    expect_no_more(&scene);
+    expect(&scene, 0, 2);
+    expect_no_more(&scene);
+    scene_close(&scene);
+}

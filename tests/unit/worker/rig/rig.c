@@ -150,6 +150,7 @@ int rig_start(struct rig *rig, const struct rig_start *start)
                               .replica = start->replica,
                               .replicas = start->replicas,
                               .partition_key = start->partition_key,
+                              .cut = start->cut,
                               .is_held = start->is_held,
                               .must_reach = start->must_reach,
                               .source = start->source,

@@ -61,6 +61,7 @@ struct rig_start {
     const char *dead_letter_topic;       /* on mq; NULL: none */
     uint32_t replica, replicas;
     const char *partition_key;           /* NULL: none */
+    struct run_cut cut;
     const char *former;                  /* source that ran before; NULL: none, or the host knows */
 };
 int rig_start(struct rig *rig, const struct rig_start *start);
