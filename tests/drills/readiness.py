@@ -10,7 +10,7 @@ LEVELS = {
     "2: it hangs, comes back, is cut off or full": "D-W04 D-W05 D-W06 D-W07 D-W08 D-W09 D-W10 D-W11 D-W13 D-C04 D-C05 D-C06 D-N01 D-N02 D-N05 D-N06 D-N07 "
                                                    "D-B02 D-B03 D-B04 D-B05 D-B06 D-B07",
     "3: much at once, and for long": "D-C02 D-C09 D-C10 D-C11 D-M02 D-S03 D-L01 campaign campaign-state chaos",
-    "4: what remembers, fault by fault": " ".join(f"S-{number:02}" for number in range(1, 17) if number != 12),
+    "4: what remembers, fault by fault": " ".join(f"S-{number:02}" for number in range(1, 17)),
 }
 PROBLEM_CHARACTERS = 160
 HEAD = """# Readiness

@@ -1,5 +1,5 @@
 """S-01 to S-16: the faults of what remembers, one by one and by name (docs/guarantees.md). Most repeat one fault of D-M01, whose short form runs them
-all, and add a gate for its time; the others repeat tests. There is no S-12: a new number of replicas lets them begin anew."""
+all, and add a gate for its time; the others repeat tests."""
 import os
 import re
 import subprocess
@@ -43,6 +43,8 @@ DRILLS = [types.SimpleNamespace(ABOUT={**ABOUT, "id": name, "title": title, "n":
     ("S-09", "No coordinator, and the standby is killed", 10, faults("lose-coordinators")),
     ("S-10", "Planned moves and drains", 50, faults("move")),
     ("S-11", "Updates: a comment, one more stream, another window", 17, faults("update")),
+    ("S-12", "Replicas 2 -> 5 -> 3 under load: exact for each key", 20,
+     tests("tests/process/cut_test.py::test_replicas_come_and_go_under_load_and_each_key_is_exact", times="PERUN_CUTS")),
     ("S-13", "All workers are killed; the power is cut", 20,
      tests(STANDBY + "all_workers_die_at_once_and_nothing_is_forgotten", STANDBY + "a_power_cut_costs_what_the_setting_says", times="PERUN_KILLS")),
     ("S-14", "The broker restarts, or is killed", 10, tests("tests/process/state_bad_input_test.py::test_windows_outlive_their_broker")),
