@@ -7,14 +7,27 @@
 
 #include "coordinator/control/machine.h"
 
+static bool are_siblings(const struct instance *a, const struct instance *b) { return strcmp(instance_spec(a)->name, instance_spec(b)->name) == 0; }
+
 struct instance *instance_sibling(const struct instance *instance, uint32_t replica)
 {
     const struct group *group = instance->group;
     for (uint32_t i = 0; i < group->instances.count; i++) {
         struct instance *other = group->instances.items[i];
-        if (other->replica == replica && strcmp(instance_spec(other)->name, instance_spec(instance)->name) == 0) return other;
+        if (other->replica == replica && are_siblings(other, instance)) return other;
     }
     return NULL;
+}
+
+/* Behind the highest of their numbers. */
+static uint32_t siblings_end(const struct instance *first)
+{
+    uint32_t end = 0;
+    for (uint32_t i = 0; i < first->group->instances.count; i++) {
+        const struct instance *other = first->group->instances.items[i];
+        if (other->replica >= end && are_siblings(other, first)) end = other->replica + 1;
+    }
+    return end;
 }
 
 /* NULL: there is none, or it has given up its subscriptions. */
@@ -45,7 +58,7 @@ bool cut_can_lead_to(const struct control *c, const struct instance *first, cons
 
 static void renew_from(struct change *change, const struct instance *first, uint32_t replica)
 {
-    for (uint32_t i = replica; i < LIMIT_REPLICAS_MAX; i++) {
+    for (uint32_t i = replica, end = siblings_end(first); i < end; i++) {
         struct instance *instance = subscriber(first, i);
         if (instance != NULL) instance_renew(change, instance, NULL);
     }
@@ -74,7 +87,7 @@ void cut_plan(struct change *change, struct group *group)
 /* One that leaves and cannot run is not waited for: the others say that its state is lost. */
 static bool all_run(const struct instance *first, uint32_t staying)
 {
-    for (uint32_t i = 0; i < LIMIT_REPLICAS_MAX; i++) {
+    for (uint32_t i = 0, end = siblings_end(first); i < end; i++) {
         const struct instance *instance = subscriber(first, i);
         if (instance == NULL || instance->status == INSTANCE_RUNNING) continue;
         if (i < staying || (instance->status != INSTANCE_FAILED && instance->current.worker != NULL)) return false;
