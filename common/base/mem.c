@@ -1,10 +1,14 @@
 #include "common/base/mem.h"
 
 #include <malloc.h>
+#include <stdbool.h>
+#include <stdio.h>
 #include <string.h>
 #include <sys/mman.h>
 
-#define HUGE_PAGE_BYTES (2u << 20)
+#ifndef MADV_COLLAPSE
+#define MADV_COLLAPSE 25                 /* Linux 6.1; older ones refuse it */
+#endif
 
 static void *checked(void *memory)
 {
@@ -25,14 +29,14 @@ void *mem_zalloc(size_t size_bytes)
 /* Those that lie wholly within. A large table is read at random: with small pages each time their addresses have to be looked up, too. */
 static void use_huge_pages(uintptr_t memory, size_t size_bytes)
 {
-    uintptr_t first = (memory + HUGE_PAGE_BYTES - 1) / HUGE_PAGE_BYTES, end = (memory + size_bytes) / HUGE_PAGE_BYTES;
-    (void)madvise((void *)(first * HUGE_PAGE_BYTES), (end - first) * HUGE_PAGE_BYTES, MADV_HUGEPAGE);
+    uintptr_t first = (memory + MEM_HUGE_PAGE_BYTES - 1) / MEM_HUGE_PAGE_BYTES, end = (memory + size_bytes) / MEM_HUGE_PAGE_BYTES;
+    (void)madvise((void *)(first * MEM_HUGE_PAGE_BYTES), (end - first) * MEM_HUGE_PAGE_BYTES, MADV_HUGEPAGE);
 }
 
 void *mem_zalloc_array(size_t count, size_t size_bytes)
 {
     void *memory = checked(calloc(count == 0 ? 1 : count, size_bytes == 0 ? 1 : size_bytes));
-    if (count * size_bytes >= 2 * HUGE_PAGE_BYTES) use_huge_pages((uintptr_t)memory, count * size_bytes);
+    if (count * size_bytes >= 2 * MEM_HUGE_PAGE_BYTES) use_huge_pages((uintptr_t)memory, count * size_bytes);
     return memory;
 }
 
@@ -71,4 +75,19 @@ void mem_replace(char **at, const char *source)
 void mem_trim(void)
 {
     (void)malloc_trim(0);
+}
+
+/* The kernel would do it even where its administrator wants none. */
+static bool are_huge_pages_wanted(void)
+{
+    char setting[64];
+    FILE *file = fopen("/sys/kernel/mm/transparent_hugepage/enabled", "re");
+    bool are_wanted = file != NULL && fgets(setting, sizeof setting, file) != NULL && strstr(setting, "[never]") == NULL;
+    if (file != NULL) (void)fclose(file);
+    return are_wanted;
+}
+
+void mem_make_huge_page(uintptr_t number)
+{
+    if (are_huge_pages_wanted()) (void)madvise((void *)(number * MEM_HUGE_PAGE_BYTES), MEM_HUGE_PAGE_BYTES, MADV_COLLAPSE);
 }

@@ -22,3 +22,6 @@ void mem_free_at(char **at);
 void mem_replace(char **at, const char *source);
 /* Much was freed: gives back to the system the pages that nothing lies on. Takes milliseconds. */
 void mem_trim(void);
+#define MEM_HUGE_PAGE_BYTES (2u << 20)
+/* The small pages of an address / MEM_HUGE_PAGE_BYTES become one, if the system can. That copies them; afterwards they are faster to read at random. */
+void mem_make_huge_page(uintptr_t number);

@@ -5,6 +5,7 @@
 #define FREE_BYTES_MIN (1u << 20)        /* the windows of some thousand devices end together, and begin again */
 #define FREE_PART 4u                     /* of what is in use */
 #define SPARE_TIMES_MAX 2u               /* the most that was in use: rows grow through several sizes, but keys may never have the same again */
+#define LARGE_BYTES_MIN (6u << 20)       /* the small pages of less are all known to a processor */
 #define FALLEN_BYTES_MIN (8u << 20)
 #define FALLING_BYTES_MIN (32u << 10)    /* so few pieces hold few pages */
 
@@ -34,13 +35,25 @@ size_t pool_room(size_t size_bytes)
     return index < POOL_SIZES ? room_at(index) : size_bytes;
 }
 
+/* A state that grows fills one huge page after the other. With small ones, each event of a large state waits until its page is looked up. */
+static void note_page(struct pool *pool, uintptr_t page, size_t size_bytes)
+{
+    if (page != pool->page) {
+        if (pool->page_bytes > MEM_HUGE_PAGE_BYTES / 4 * 3 && pool->used_bytes > LARGE_BYTES_MIN) mem_make_huge_page(pool->page);
+        pool->page = page;
+        pool->page_bytes = 0;
+    }
+    pool->page_bytes += size_bytes;
+}
 __attribute__((noinline)) static void *ask_system(struct pool *pool, size_t size_bytes)
 {
     size_t again = size_bytes < pool->given_bytes ? size_bytes : pool->given_bytes;
     pool->given_bytes -= again;
     if (pool->spare_bytes < SPARE_TIMES_MAX * pool->most_bytes) pool->spare_bytes += again;
     pool->least_free_bytes -= size_bytes < pool->least_free_bytes ? size_bytes : pool->least_free_bytes;      /* as if one of those had fitted */
-    return mem_alloc(size_bytes);
+    void *piece = mem_alloc(size_bytes);
+    note_page(pool, (uintptr_t)piece / MEM_HUGE_PAGE_BYTES, size_bytes);
+    return piece;
 }
 void *pool_alloc(struct pool *pool, size_t size_bytes)
 {

@@ -20,6 +20,8 @@ struct pool {                            /* zeroed is empty */
     size_t given_bytes;                  /* back, and not asked for again */
     size_t spare_bytes;                  /* were: so many more may be free */
     size_t least_free_bytes;             /* since the last review */
+    uintptr_t page;                      /* the huge page in which the last new pieces lie, */
+    size_t page_bytes;                   /* and their bytes */
 };
 /* What a piece of that size has room for. */
 size_t pool_room(size_t size_bytes);

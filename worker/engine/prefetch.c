@@ -33,17 +33,25 @@ bool pipeline_wants_prefetch(struct pipeline *p)
     return ahead->store != NULL;
 }
 
-void pipeline_prefetch(struct pipeline *p, struct bytes payload)
+/* Without one if it cannot be read at once. */
+static struct key coming_key(struct pipeline *p, struct bytes payload)
 {
     struct prefetch *ahead = &p->ahead;
     struct scan_event event;
-    if (ahead->store == NULL) return;
-    store_fetch_cell(ahead->store, ahead->hash);
-    if (scan_event(p->keys, text_slice((const char *)payload.data, payload.length), &event, ahead->values) != SCAN_OK) return;
+    if (scan_event(p->keys, text_slice((const char *)payload.data, payload.length), &event, ahead->values) != SCAN_OK) return (struct key){ 0 };
     const struct scan_value *field = &ahead->values[ahead->field];
-    if (field->kind != SCAN_NUMBER && field->kind != SCAN_STRING) return;      /* these spend nothing of the program's */
-    struct value value = field->kind == SCAN_NUMBER ? value_of_number(field->text) : value_string(field->text);
-    ahead->hash = store_fetch_slot(ahead->store, key_of(&p->vm.work, &ahead->key, value));
+    if (field->kind != SCAN_NUMBER && field->kind != SCAN_STRING) return (struct key){ 0 };        /* these spend nothing of the program's */
+    return key_of(&p->vm.work, &ahead->key, field->kind == SCAN_NUMBER ? value_of_number(field->text) : value_string(field->text));
+}
+
+/* Both are asked for together: the processor stands still while it looks up their pages, and can do that for two at a time. */
+void pipeline_prefetch(struct pipeline *p, struct bytes payload)
+{
+    struct prefetch *ahead = &p->ahead;
+    if (ahead->store == NULL) return;
+    uint32_t hash_before = ahead->hash;
+    ahead->hash = store_fetch_slot(ahead->store, coming_key(p, payload));
+    store_fetch_cell(ahead->store, hash_before);
 }
 
 void prefetch_free(struct prefetch *ahead)
