@@ -1,4 +1,4 @@
-"""Windows, patterns and joins from file to nowhere: processor time of an event, beside Flink SQL on the same file where that can be had."""
+"""Windows, patterns and joins from file to nowhere: the time of an event on one core, beside Flink SQL on the same file where that can be had."""
 import bisect
 import os
 import pathlib
@@ -63,20 +63,19 @@ def write_events(count, devices=DEVICES):
 
 
 def slices(program, events, first, count):
-    """One run over the `count` events of a file: the processor's ns for each slice behind the `first`, and the most memory in bytes.
-    The process shares its place in the file with us, so it is watched from outside."""
+    """One run over the `count` events of a file: ns for each slice behind the `first`, and the most memory in bytes.
+    The process shares its place in the file with us, so it is watched from outside. By the clock: its processor time is told only at each tick."""
     (OUT / "windows.vpl").write_text(HEAD + program + "\n")
     command = [str(PERUN), "simulate", "-q", "--end", "drop", "-p", str(OUT / "windows.vpl"), "-e", "-"]
-    places, times, size = [0], [0], events.stat().st_size
+    places, times, size = [0], [time.monotonic_ns()], events.stat().st_size
     with open(events, "rb", buffering=0) as file:
         child = subprocess.Popen(command, stdin=file, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        clock = ~child.pid << 3 | 2                        # as clock_getcpuclockid makes it
         while places[-1] < size and os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None:
             time.sleep(0.002)
-            place, used = file.tell(), time.clock_gettime_ns(clock)
+            place, now = file.tell(), time.monotonic_ns()
             if place == file.tell():                       # else we were interrupted in between
                 places.append(place)
-                times.append(used)
+                times.append(now)
         _, status, usage = os.wait4(child.pid, 0)
     child.returncode = os.waitstatus_to_exitcode(status)
     assert child.returncode == 0, command
