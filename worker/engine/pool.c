@@ -5,7 +5,8 @@
 #define FREE_BYTES_MIN (1u << 20)        /* the windows of some thousand devices end together, and begin again */
 #define FREE_PART 4u                     /* of what is in use */
 #define SPARE_TIMES_MAX 2u               /* the most that was in use: rows grow through several sizes, but keys may never have the same again */
-#define LARGE_BYTES_MIN (6u << 20)       /* the small pages of less are all known to a processor */
+#define LARGE_BYTES_MIN (1u << 20)
+#define HEAP_PAGES 32u                   /* huge ones in the heap of a thread: its next heap may lie below */
 #define FALLEN_BYTES_MIN (8u << 20)
 #define FALLING_BYTES_MIN (32u << 10)    /* so few pieces hold few pages */
 
@@ -35,24 +36,21 @@ size_t pool_room(size_t size_bytes)
     return index < POOL_SIZES ? room_at(index) : size_bytes;
 }
 
-/* A state that grows fills one huge page after the other. With small ones, each event of a large state waits until its page is looked up. */
-static void note_page(struct pool *pool, uintptr_t page, size_t size_bytes)
+/* A heap grows at its end when it is full: what it leaves behind can be one huge page. With small ones, each event of a large state waits until its
+ * page is looked up. */
+static void note_page(struct pool *pool, uintptr_t page)
 {
-    if (page != pool->page) {
-        if (pool->page_bytes > MEM_HUGE_PAGE_BYTES / 4 * 3 && pool->used_bytes > LARGE_BYTES_MIN) mem_make_huge_page(pool->page);
-        pool->page = page;
-        pool->page_bytes = 0;
-    }
-    pool->page_bytes += size_bytes;
+    if (page == pool->last_page + 1 && pool->used_bytes > LARGE_BYTES_MIN) mem_make_huge_page(pool->last_page);
+    if (page > pool->last_page || page + HEAP_PAGES <= pool->last_page) pool->last_page = page;
 }
-__attribute__((noinline)) static void *ask_system(struct pool *pool, size_t size_bytes)
+__attribute__((noinline)) static void *ask_system(struct pool *pool, size_t index)
 {
-    size_t again = size_bytes < pool->given_bytes ? size_bytes : pool->given_bytes;
-    pool->given_bytes -= again;
+    size_t size_bytes = room_at(index), again = pool->given[index] > 0 ? size_bytes : 0;
+    pool->given[index] -= again > 0;
     if (pool->spare_bytes < SPARE_TIMES_MAX * pool->most_bytes) pool->spare_bytes += again;
     pool->least_free_bytes -= size_bytes < pool->least_free_bytes ? size_bytes : pool->least_free_bytes;      /* as if one of those had fitted */
     void *piece = mem_alloc(size_bytes);
-    note_page(pool, (uintptr_t)piece / MEM_HUGE_PAGE_BYTES, size_bytes);
+    note_page(pool, (uintptr_t)piece / MEM_HUGE_PAGE_BYTES);
     return piece;
 }
 void *pool_alloc(struct pool *pool, size_t size_bytes)
@@ -62,7 +60,7 @@ void *pool_alloc(struct pool *pool, size_t size_bytes)
     pool->used_bytes += size;
     if (pool->used_bytes > pool->most_bytes) pool->most_bytes = pool->used_bytes;
     if (first == NULL) return mem_alloc(size);
-    if (*first == NULL) return ask_system(pool, size);
+    if (*first == NULL) return ask_system(pool, index);
     void *piece = *first;
     *first = *(void **)piece;
     pool->free_bytes -= size;
@@ -76,7 +74,7 @@ static void give_back_one(struct pool *pool, size_t index)
     if (piece == NULL) return;
     pool->free[index] = *(void **)piece;
     pool->free_bytes -= room_at(index);
-    pool->given_bytes += room_at(index);
+    pool->given[index] += pool->given[index] < UINT32_MAX;
     free(piece);
 }
 static void give_back_all(struct pool *pool)
@@ -95,6 +93,7 @@ __attribute__((noinline)) static void trim(struct pool *pool)
 {
     give_back_all(pool);
     mem_trim();
+    pool->last_page = 0;
     pool->most_bytes = pool->used_bytes;
     pool->trimmed_bytes = pool->used_bytes < FALLING_BYTES_MIN ? 0 : pool->used_bytes;
 }

@@ -17,11 +17,10 @@ struct pool {                            /* zeroed is empty */
     size_t held_bytes;                   /* the same without spare room, each copy counted: equal for equal states, so they reach a limit together */
     size_t most_bytes;                   /* of these, since the system got back what was free */
     size_t trimmed_bytes;                /* in use then; 0: hardly any */
-    size_t given_bytes;                  /* back, and not asked for again */
-    size_t spare_bytes;                  /* were: so many more may be free */
+    uint32_t given[POOL_SIZES];          /* by size: pieces that were given back, and not asked for again */
+    size_t spare_bytes;                  /* of those that were: so many more may be free */
     size_t least_free_bytes;             /* since the last review */
-    uintptr_t page;                      /* the huge page in which the last new pieces lie, */
-    size_t page_bytes;                   /* and their bytes */
+    uintptr_t last_page;                 /* the highest huge page on which a piece lies */
 };
 /* What a piece of that size has room for. */
 size_t pool_room(size_t size_bytes);
