@@ -163,13 +163,12 @@ export function mount(root) {
   };
   let due = 0;
   const draw = () => {
-    due = 0;
-    place(state);
+    due = place(state) ? requestAnimationFrame(draw) : 0;
     const { classList } = $('#board');
     $('#legend').textContent = classList.contains('many') ? 'only what does not run is drawn' : classList.contains('dense') ? 'a square is a pipeline; the darker, the more inputs a second' : '';
   };
   write();
   draw();
-  const stop = watch(() => { write(); if (state.pipelines.length > TILES_AT_ONCE) due ||= requestAnimationFrame(draw); else draw(); });
+  const stop = watch(() => { write(); if (due || state.pipelines.length > TILES_AT_ONCE) due ||= requestAnimationFrame(draw); else draw(); });
   return () => { stop(); cancelAnimationFrame(due); };
 }
