@@ -264,6 +264,14 @@ static void append_head(struct text_builder *out, struct text type)
     text_append(out, TEXT(",\"timestamp\":"));
 }
 
+static inline bool is_short_unread(struct value v) { return v.kind == VALUE_UNSET && v.count - 1 < sizeof(uint64_t); }
+static inline size_t copy_short(char *to, struct value v)   /* a word is written */
+{
+    uint64_t word = value_short_text(v);
+    memcpy(to, &word, sizeof word);
+    return v.count;
+}
+
 /* What append_built writes, from pieces made when the program was loaded. */
 static inline bool append_formed(struct work *work, const struct event *event, struct text_builder *out)
 {
@@ -279,6 +287,7 @@ static inline bool append_formed(struct work *work, const struct event *event, s
         out->length = length;
         if (field->value.kind == VALUE_INT && length <= length_max) out->length = length + number_format_i64(field->value.integer, at);
         else if (field->value.kind == VALUE_FLOAT && length <= length_max) out->length = length + number_format_f64(field->value.number, at);
+        else if (is_short_unread(field->value) && length <= length_max) out->length = length + copy_short(at, field->value);
         else is_ok = append_value(out, field->value, length_max);
     }
     text_append_char(out, '}');

@@ -38,13 +38,21 @@ void event_time_close(struct pipeline *p)
 }
 
 /* ---- one event ---- */
-static bool read_time(struct pipeline *p, const struct program_from *from, int64_t *time_ms)
+__attribute__((noinline)) static struct value read_any_time(struct pipeline *p, const struct program_from *from)
 {
     if (from->time.path == PROGRAM_NONE) stream_forget_values(p);
     else p->cache[from->time.path].kind = VALUE_UNSET;
     p->original.time_ms = (int64_t)p->counters.last_event_ms;
     struct value field = stage_read(p, &p->original, &from->time.code, from->time.path);
-    struct value time = field.kind == VALUE_INT ? value_timestamp(field.integer) : builtin_call(&p->vm, BUILTIN_TIMESTAMP, (struct value[]){ field }, 1);
+    return field.kind == VALUE_INT ? value_timestamp(field.integer) : builtin_call(&p->vm, BUILTIN_TIMESTAMP, (struct value[]){ field }, 1);
+}
+/* Mostly it is a field that holds milliseconds. */
+static inline bool read_time(struct pipeline *p, const struct program_from *from, int64_t *time_ms)
+{
+    const struct program_path *path = from->time.path == PROGRAM_NONE ? NULL : &p->program->paths[from->time.path];
+    bool is_number = path != NULL && path->segments_count == 1 && p->values[path->field].kind == SCAN_NUMBER;
+    struct number ms = is_number ? number_parse(p->values[path->field].text) : (struct number){ .kind = NUMBER_OVERFLOW };
+    struct value time = ms.kind == NUMBER_INT ? value_timestamp(ms.i) : read_any_time(p, from);
     *time_ms = time.integer;
     return time.kind == VALUE_TIMESTAMP;
 }

@@ -209,8 +209,7 @@ void held_set_any(struct pool *pool, struct held *held, struct work *work, struc
         set_other(pool, held, work, v);
         return;
     }
-    uint64_t word = number_load_word(v.string, v.count) >> 8 * (HELD_TEXT_BYTES - v.count);
-    *held = (struct held){ .kind = v.kind, .is_source = v.is_source, .length = v.count, .integer = (int64_t)word };
+    *held = (struct held){ .kind = v.kind, .is_source = v.is_source, .length = v.count, .integer = (int64_t)value_short_text(v) };
 }
 void held_share(struct pool *pool, const struct held *copy)
 {

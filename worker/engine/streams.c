@@ -232,7 +232,7 @@ static bool is_condition_true(struct pipeline *p, const struct event *event, con
     return value_is_true(vm_evaluate(&p->vm, code));
 }
 
-bool stream_input_takes(struct pipeline *p, uint32_t stream, const struct program_input *input, const struct event *event)
+__attribute__((noinline)) bool stream_input_takes(struct pipeline *p, uint32_t stream, const struct program_input *input, const struct event *event)
 {
     if (input->code.count == 0) return true;
     bool is_taken = is_condition_true(p, event, &input->code, input->predicate);
@@ -303,7 +303,7 @@ __attribute__((noinline)) static void pass_on(struct pipeline *p, const struct p
         stream_begin(p, feed->stream);
         p->input = feed->input;
         if (!work_charge(work, WORK_STEPS_PER_DELIVERY)) continue;
-        if (stream_input_takes(p, feed->stream, input, event)) stream_run(p, feed->stream, input->enters, event);
+        if (input->code.count == 0 || stream_input_takes(p, feed->stream, input, event)) stream_run(p, feed->stream, input->enters, event);
         else if (p->options.on_reason != NULL) reason_of_branch(p, feed->stream, input, event);
     }
     work->floor = floor;

@@ -109,6 +109,7 @@ static inline bool value_is_null(struct value v) { return v.kind == VALUE_NULL; 
 static inline bool value_is_true(struct value v) { return v.kind == VALUE_BOOL && v.boolean; }
 static inline bool value_is_number(struct value v) { return v.kind == VALUE_INT || v.kind == VALUE_FLOAT; }
 static inline struct text value_text(struct value string) { return text_slice(string.string, string.count); }
+static inline uint64_t value_short_text(struct value v) { return number_load_word(v.string, v.count) >> 8 * (8 - v.count); }    /* its 1 to 8 bytes */
 const char *value_kind_name(enum value_kind kind);          /* "int", ...: type_of */
 double value_as_double(struct value number);                /* of an int or float; nearest */
 /* Elements or members; parses a source when first asked. NULL with *count 0 for an empty one, or when the work's budget is spent. */
