@@ -161,14 +161,26 @@ export function mount(root) {
     render($('#side'), side(state, list));
     render($('#now'), html`<h2>Just now <a href="#/events">All events</a></h2><ol class="brief">${list.slice(0, 6).map(news)}</ol>`);
   };
-  let due = 0;
+  let due = 0, mustWrite = false, mustDraw = false, hasWritten = false;
   const draw = () => {
-    due = place(state) ? requestAnimationFrame(draw) : 0;
+    mustDraw = place(state);
     const { classList } = $('#board');
     $('#legend').textContent = classList.contains('many') ? 'only what does not run is drawn' : classList.contains('dense') ? 'a square is a pipeline; the darker, the more inputs a second' : '';
   };
+  const next = () => { if (mustWrite || mustDraw) due ||= requestAnimationFrame(frame); };
+  const frame = () => {                                     // sentences and many tiles take turns
+    due = 0;
+    hasWritten = mustWrite && !(hasWritten && mustDraw);
+    if (hasWritten) { write(); [mustWrite, mustDraw] = [false, true]; } else draw();
+    next();
+  };
+  const update = () => {
+    if (state.pipelines.length > TILES_AT_ONCE) mustWrite = true; else { write(); draw(); }
+    next();
+  };
   write();
-  draw();
-  const stop = watch(() => { write(); if (due || state.pipelines.length > TILES_AT_ONCE) due ||= requestAnimationFrame(draw); else draw(); });
+  if (state.pipelines.length > TILES_AT_ONCE) mustDraw = true; else draw();
+  next();
+  const stop = watch(update);
   return () => { stop(); cancelAnimationFrame(due); };
 }

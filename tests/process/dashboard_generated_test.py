@@ -51,6 +51,8 @@ def page(workers, tmp_path_factory):
 def show(page, screen):
     page.run(f"location.hash = '#/{screen}'")
     page.wait_text(SCREENS[screen], f"main.screen-{screen.split('/')[0] or 'overview'}")
+    if screen == "":
+        wait_until(lambda: page.run("document.querySelectorAll('.tile').length") == GROUPS * EACH, 60, "all tiles: they come in some frames")
 
 
 def press(page, *keys):
