@@ -3,21 +3,25 @@ import bisect
 import os
 import pathlib
 import random
+import re
 import subprocess
 import time
 
 from bench.flink import peer
+from tests.harness import former
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 OUT = ROOT / "build/bench"
-PERUN = ROOT / "build/release/perun"
+SIMULATE = (ROOT / "build/release/perun", "simulate", "--end", "drop")
 DEVICES = 1000
 SLICE = 20_000                       # events
 HEAD = 'connector Mq = mqtt(host: "localhost")\n'
 SOURCE = 'Reading.from(Mq, topic: "in", time: ts)'
 AGGREGATE = ".aggregate(a: avg(temperature), m: max(temperature), n: count())"
 
-# The gates are ns per event on a core that takes FILTER_NS for the filter without event time: on a slower one they are as much higher.
+# The gates are ns per event on the core on which they were set: there the last perun without windows took FILTER_NS for this filter. It runs here, too.
+# On a slower core the gates are as much higher.
+STATELESS_COMMIT = "73984bacaba52e4d22c63c0de44b880e95feadd6"
 FILTER = 'stream S = Reading.from(Mq, topic: "in").where(temperature > 50.0).emit(id, temperature)'
 FILTER_NS = 120
 # name -> program, gate
@@ -62,12 +66,18 @@ def write_events(count, devices=DEVICES):
     return path
 
 
-def slices(program, events, first, count):
+def most_bytes(pid):
+    """0: it has ended. Not what wait() says: that counts our own memory, which it had before it became another program."""
+    found = re.search(r"VmHWM:\s+(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())
+    return int(found[1]) * 1024 if found else 0
+
+
+def slices(program, events, first, count, simulate=SIMULATE):
     """One run over the `count` events of a file: ns for each slice behind the `first`, and the most memory in bytes.
     The process shares its place in the file with us, so it is watched from outside. By the clock: its processor time is told only at each tick."""
     (OUT / "windows.vpl").write_text(HEAD + program + "\n")
-    command = [str(PERUN), "simulate", "-q", "--end", "drop", "-p", str(OUT / "windows.vpl"), "-e", "-"]
-    places, times, size = [0], [time.monotonic_ns()], events.stat().st_size
+    command = [*simulate, "-q", "-p", OUT / "windows.vpl", "-e", "-"]
+    places, times, size, memory = [0], [time.monotonic_ns()], events.stat().st_size, 0
     with open(events, "rb", buffering=0) as file:
         child = subprocess.Popen(command, stdin=file, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         while places[-1] < size and os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None:
@@ -76,24 +86,24 @@ def slices(program, events, first, count):
             if place == file.tell():                       # else we were interrupted in between
                 places.append(place)
                 times.append(now)
-        _, status, usage = os.wait4(child.pid, 0)
-    child.returncode = os.waitstatus_to_exitcode(status)
-    assert child.returncode == 0, command
+            if len(places) % 16 == 0:
+                memory = max(memory, most_bytes(child.pid))
+    assert child.wait() == 0, command
 
     def time_at(event):
         place = size * event / count
         i = min(bisect.bisect(places, place), len(places) - 1)
         return times[i - 1] + (times[i] - times[i - 1]) * (place - places[i - 1]) / (places[i] - places[i - 1])
     borders = [time_at(event) for event in range(first, count, SLICE)]
-    return [end - begin for begin, end in zip(borders, borders[1:])], usage.ru_maxrss * 1024
+    return [end - begin for begin, end in zip(borders, borders[1:])], memory
 
 
 def measure(jobs, first, count, rounds):
-    """name -> (program, file), in turns. By name: ns per event with each slice at its best, the same of the median round, and the most memory."""
+    """name -> (program, file, perhaps another `simulate`), in turns. By name: ns per event with each slice at its best, the same of the median round, and the most memory."""
     runs = {name: [] for name in jobs}
     for _ in range(rounds):
-        for name, (program, events) in jobs.items():
-            runs[name].append(slices(program, events, first, count))
+        for name, (program, events, *simulate) in jobs.items():
+            runs[name].append(slices(program, events, first, count, *simulate))
     events = count - first - SLICE
     return {name: {"best": sum(map(min, zip(*(ns for ns, _ in done)))) / events, "p50": sorted(sum(ns) for ns, _ in done)[rounds // 2] / events,
                    "bytes": max(memory for _, memory in done), "n": events} for name, done in runs.items()}
@@ -120,10 +130,14 @@ def run(quick):
     OUT.mkdir(parents=True, exist_ok=True)
     few, many = (100_000, 600_000) if quick else (700_000, 3_000_000)             # behind the first the longest window is full
     short, long = write_events(few), write_events(many)
-    workloads = {"filter": (FILTER, None), **WORKLOADS}
-    ours = measure({name: (program, long) for name, (program, _) in workloads.items()}, few, many, 3 if quick else 9)
-    slower = max(1, ours["filter"]["best"] / FILTER_NS)
-    rows = []
+    if not former.is_in_history(STATELESS_COMMIT):
+        raise SystemExit(f"the gates are measured by commit {STATELESS_COMMIT[:7]}, which this clone does not have: git fetch --unshallow")
+    stateless = former.build_former("perun", STATELESS_COMMIT, ["-G", "Ninja", "-DPERUN_TESTS=OFF", "-DCMAKE_BUILD_TYPE=Release"]) / "perun"
+    workloads = {"filter": (FILTER, FILTER_NS), **WORKLOADS}
+    jobs = {"stateless": (FILTER, long, (stateless, "simulate")), **{name: (program, long) for name, (program, _) in workloads.items()}}
+    ours = measure(jobs, few, many, 3 if quick else 15)
+    slower = max(1, ours["stateless"]["best"] / FILTER_NS)
+    rows = [row("filter.stateless_perun_ns_per_event", ours["stateless"]["best"], "ns", ours["stateless"]["n"])]
     for name, (_, gate) in workloads.items():
         rows += [row(f"{name}.ns_per_event", ours[name]["best"], "ns", ours[name]["n"], gate and round(gate * slower)),
                  row(f"{name}.ns_per_event_p50", ours[name]["p50"], "ns", ours[name]["n"])]

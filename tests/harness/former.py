@@ -21,23 +21,23 @@ def _run(*argv, **options):
     return done.stdout
 
 
-def is_in_history():
-    return subprocess.run(["git", "cat-file", "-e", COMMIT + "^{commit}"], cwd=ROOT, capture_output=True).returncode == 0
+def is_in_history(commit=COMMIT):
+    return subprocess.run(["git", "cat-file", "-e", commit + "^{commit}"], cwd=ROOT, capture_output=True).returncode == 0
 
 
-def build_former(target):
+def build_former(target, commit=COMMIT, options=OPTIONS):
     """Builds what is not built yet, and returns the folder. Skips the test where the history does not reach back."""
-    folder = ROOT / "build/former" / COMMIT[:12]
-    if not is_in_history():
-        pytest.skip(f"this clone does not have the release before: git fetch --unshallow, or git fetch origin {COMMIT}")
+    folder = ROOT / "build/former" / commit[:12]
+    if not is_in_history(commit):
+        pytest.skip(f"this clone does not have the release before: git fetch --unshallow, or git fetch origin {commit}")
     folder.mkdir(parents=True, exist_ok=True)
     with open(folder / "lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (folder / "build.ninja").exists():
             (folder / "source").mkdir(exist_ok=True)
-            _run("tar", "-x", "-C", folder / "source", input=_run("git", "archive", COMMIT, cwd=ROOT))
-            named = {**os.environ, "GIT_DIR": os.devnull, "PERUN_COMMIT": COMMIT[:7]}          # it lies in a tree of another commit
-            _run("cmake", "-S", folder / "source", "-B", folder, *OPTIONS, env=named)
+            _run("tar", "-x", "-C", folder / "source", input=_run("git", "archive", commit, cwd=ROOT))
+            named = {**os.environ, "GIT_DIR": os.devnull, "PERUN_COMMIT": commit[:7]}          # it lies in a tree of another commit
+            _run("cmake", "-S", folder / "source", "-B", folder, *options, env=named)
         _run("cmake", "--build", folder, "--target", target)
     return folder
 
