@@ -103,7 +103,7 @@ static void print_output(const struct simulation *s, struct text topic, struct b
     putchar_unlocked('\n');
 }
 
-static bool is_compared(const struct simulation *s) { return s->follower != NULL || s->is_follower; }
+static bool is_compared(const struct simulation *s) { return UNLIKELY(s->follower != NULL || s->is_follower); }
 
 static void remember_text(struct simulation *s, struct text text)
 {
@@ -259,7 +259,7 @@ static void restart(struct simulation *s)
     OWNED(bytes_buffer) state = { 0 };
     pipeline_write_state(s->file.pipeline, &state);
     pipeline_free(s->file.pipeline);
-    if (s->follower != NULL) take_over(s, s->follower);
+    if (UNLIKELY(s->follower != NULL)) take_over(s, s->follower);
     begin_from(s->follower == NULL ? s : s->follower, &state);
 }
 
@@ -307,23 +307,23 @@ static void count_unused(const struct simulation *s, struct unused *unused, cons
 {
     if (s->is_follower || unused->count++ > 0) return;
     unused->first = s->events;
-    if (result->is_late) text_append_cstr(&unused->reason, "the clock was past the time that it names");
+    if (UNLIKELY(result->is_late)) text_append_cstr(&unused->reason, "the clock was past the time that it names");
     else explanation_append_cause(result, &unused->reason);
     screen_make_harmless(&unused->reason);
 }
 
 static void finish_input(struct simulation *s, const struct pipeline_result *result)
 {
-    if (result->is_late) count_unused(s, &s->late, result);
+    if (UNLIKELY(result->is_late)) count_unused(s, &s->late, result);
     if (is_compared(s)) bytes_buffer_append(&s->caused, &result->fate, sizeof result->fate);
-    if (result->fate == PIPELINE_REJECTED) {
+    if (UNLIKELY(result->fate == PIPELINE_REJECTED)) {
         count_unused(s, &s->rejected, result);
         if (result->dead_letter_topic.length > 0 && result->rejected.length <= LIMIT_PAYLOAD_BYTES_MAX) {    /* as with any output */
             s->outputs++;
             print_output(s, result->dead_letter_topic, result->rejected);
         }
     }
-    if (result->fate == PIPELINE_UNROUTED) count_unused(s, &s->unrouted, result);
+    if (UNLIKELY(result->fate == PIPELINE_UNROUTED)) count_unused(s, &s->unrouted, result);
     if (s->options->is_verbose) {
         fflush(stdout);                                     /* the fate stands behind what the event caused */
         progress_clear(&s->progress);
@@ -375,8 +375,8 @@ static void run_event(struct simulation *s, struct arena *arena, const struct ev
     struct pipeline_result result;
     struct bytes fields = bytes_of(event->fields.data, event->fields.length);
     s->events++;
-    if (event->has_time) advance(s, s->start_ms + (int64_t)event->time_ms);
-    if (s->options->time != NULL) advance_by_field(s, event->fields);
+    if (UNLIKELY(event->has_time)) advance(s, s->start_ms + (int64_t)event->time_ms);
+    if (UNLIKELY(s->options->time != NULL)) advance_by_field(s, event->fields);
     if (event->topic.length > 0) {
         input_on_topic(s, event->topic, message_of(arena, event));
         return;
@@ -389,20 +389,21 @@ static void run_event(struct simulation *s, struct arena *arena, const struct ev
 static void run_line(struct simulation *s, struct arena *arena, const struct evt_event *event)
 {
     run_event(s, arena, event);
-    if (s->follower != NULL) {
+    if (UNLIKELY(s->follower != NULL)) {
         run_event(s->follower, arena, event);
         compare(s, "at");
     }
-    if (s->options->restart_every > 0 && s->events % s->options->restart_every == 0) restart(s);
+    if (UNLIKELY(s->options->restart_every > 0 && s->events % s->options->restart_every == 0)) restart(s);
 }
 
 /* Tells the pipeline of the first line of *ahead. */
 static void expect_line(struct simulation *s, struct text *ahead)
 {
-    struct text line;
-    (void)text_cut(*ahead, '\n', &line, ahead);
-    const char *object = line.length == 0 ? NULL : memchr(line.data, '{', line.length);
-    if (object != NULL) pipeline_prefetch(s->file.pipeline, bytes_of(object, (size_t)(line.data + line.length - object)));
+    const char *end = ahead->length == 0 ? NULL : memchr(ahead->data, '\n', ahead->length);
+    struct bytes line = bytes_of(ahead->data, end == NULL ? ahead->length : (size_t)(end + 1 - ahead->data));
+    if (line.length == 0) return;
+    *ahead = text_slice(ahead->data + line.length, ahead->length - line.length);
+    pipeline_prefetch(s->file.pipeline, line);
 }
 
 /* The lines of one block, unless a signal comes first. */
@@ -415,7 +416,7 @@ static void run_block(struct simulation *s, struct evt_reader *reader, struct ar
     for (unsigned i = 0; i < PIPELINE_AHEAD; i++) expect_line(s, &ahead);
     while (!is_interrupted && !s->has_parted && (rc = evt_next(reader, arena, &event, &why)) != ERR_NOT_FOUND) {
         if (ahead.length > 0) expect_line(s, &ahead);
-        if (rc == 0) {
+        if (LIKELY(rc == 0)) {
             run_line(s, arena, &event);
         } else {
             progress_clear(&s->progress);

@@ -8,6 +8,9 @@
 #define MUST_CHECK __attribute__((warn_unused_result))
 #define PRINTF_LIKE(format_at, args_at) __attribute__((format(printf, format_at, args_at)))
 #define UNUSED __attribute__((unused))
+/* Only where every event passes: the usual way is laid out straight, and each jump that it does not take saves a cycle or two. */
+#define LIKELY(condition) __builtin_expect(!!(condition), 1)
+#define UNLIKELY(condition) __builtin_expect(!!(condition), 0)
 
 /* A variable that gives back by itself what it holds, however its block is left: `OWNED(text_builder) why = { 0 };` ends in text_builder_free(&why).
  * Always initialised, and never for what is handed on by copying the struct. */

@@ -161,27 +161,13 @@ __attribute__((noinline)) static struct number parse_long(struct text source)   
     return float_of(d.is_negative, value);
 }
 
-/* Nine to 16 digits, as times in ms have: two words. False: it is something else. */
-static inline bool read_digits(struct text source, uint64_t *out)
-{
-    uint64_t last;
-    if (source.length <= 8 || source.length > 16) return false;
-    size_t before = source.length - 8;
-    memcpy(&last, source.data + before, sizeof last);
-    last ^= NUMBER_EVERY_BYTE * '0';
-    uint64_t first = number_load_digits(source.data, before);
-    if ((number_others_than_digits(first) | number_others_than_digits(last)) != 0) return false;
-    *out = number_join_digits(first) * UINT64_C(100000000) + number_join_digits(last);
-    return true;
-}
-
 /* Up to 15 digits without exponent. */
 struct number number_parse(struct text source)
 {
     struct number_short simple;
     uint64_t whole;
     if (source.length > 17) return parse_long(source);
-    if (read_digits(source, &whole)) return int_of(false, whole);
+    if (number_read_digits(source, &whole)) return int_of(false, whole);
     if (number_read_short(source, &simple)) return number_of_short(&simple);
     const char *at = source.data, *end = source.data + source.length;
     bool is_negative = *at == '-';

@@ -53,7 +53,7 @@ static inline bool number_read_short(struct text source, struct number_short *ou
 {
     bool is_negative = *source.data == '-';
     size_t length = source.length - is_negative;
-    if (length > NUMBER_SHORT_DIGITS) return false;
+    if (UNLIKELY(length > NUMBER_SHORT_DIGITS)) return false;
     uint64_t digits = number_load_digits(source.data + is_negative, length);
     uint64_t others = number_others_than_digits(digits);
     out->is_negative = is_negative;
@@ -61,11 +61,25 @@ static inline bool number_read_short(struct text source, struct number_short *ou
     if (others != 0) {
         unsigned top = (unsigned)__builtin_ctzll(others);   /* of the byte that is no digit */
         uint64_t point = (uint64_t)('.' ^ '0') << (top - 7), before = digits & ((UINT64_C(1) << (top - 7)) - 1);
-        if ((others & (others - 1)) != 0 || (digits & UINT64_C(0xff) << (top - 7)) != point) return false;
+        if (UNLIKELY((others & (others - 1)) != 0 || (digits & UINT64_C(0xff) << (top - 7)) != point)) return false;
         digits = digits - point - before + (before << 8);   /* what stands before the point takes its place */
         out->decimals = (63 - top) / 8;
     }
     out->digits = number_join_digits(digits);
+    return true;
+}
+
+/* Nine to 16 digits, as times in ms have: two words. False: it is something else. */
+static inline bool number_read_digits(struct text source, uint64_t *out)
+{
+    uint64_t last;
+    if (source.length <= 8 || source.length > 16) return false;
+    size_t before = source.length - 8;
+    memcpy(&last, source.data + before, sizeof last);
+    last ^= NUMBER_EVERY_BYTE * '0';
+    uint64_t first = number_load_digits(source.data, before);
+    if ((number_others_than_digits(first) | number_others_than_digits(last)) != 0) return false;
+    *out = number_join_digits(first) * UINT64_C(100000000) + number_join_digits(last);
     return true;
 }
 

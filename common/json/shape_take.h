@@ -12,7 +12,7 @@ static inline void shape_take_one(const char *source, const uint32_t *marks, con
 {
     uint32_t from = marks[c->from.mark] + c->from.offset, to = marks[c->to.mark] + c->to.offset;
     out->text = text_slice(source + from, to - from);
-    out->kind = c->kind == SCAN_TRUE ? shape_word_kind(source[from]) : (enum scan_kind)c->kind;
+    out->kind = UNLIKELY(c->kind == SCAN_TRUE) ? shape_word_kind(source[from]) : (enum scan_kind)c->kind;
 }
 
 /* Some string of the message has escapes: which ones? */
@@ -25,16 +25,17 @@ static inline bool shape_take(const struct shape *shape, const struct shape_walk
     const char *source = w->source.data;
     const uint32_t *marks = w->marks;
     struct scan_value body = { .text = w->source };
-    if (!shape->is_whole) shape_take_one(source, marks, &shape->body, &body);
+    if (UNLIKELY(!shape->is_whole)) shape_take_one(source, marks, &shape->body, &body);
     event->body = body.text;
     event->is_envelope = shape->is_envelope;
     event->type.kind = event->timestamp.kind = SCAN_MISSING;
     if (shape->timestamp.kind != SCAN_MISSING) shape_take_one(source, marks, &shape->timestamp, &event->timestamp);
     if (shape->values_count < values_count)
+#pragma GCC unroll 4
         for (uint32_t i = 0; i < values_count; i++) values[i].kind = SCAN_MISSING;
     const struct shape_capture *end = shape->values + shape->values_count;
     for (const struct shape_capture *c = shape->values; c != end; c++) shape_take_one(source, marks, c, &values[c->value]);
     if (shape->type.kind != SCAN_MISSING) shape_take_one(source, marks, &shape->type, &event->type);
-    if (w->has_escapes) shape_tell_escapes(shape, event, values);
+    if (UNLIKELY(w->has_escapes)) shape_tell_escapes(shape, event, values);
     return shape->type.kind == SCAN_MISSING || event->type.text.length > 0;
 }

@@ -34,10 +34,10 @@ static inline uint32_t find_marks(struct shape_walk *w, bool is_plain)
     *next++ = 0;
     for (; at < length - length % 64; at += 64) {
         next = put_marks(next, at, commas_of(whole_block(source.data + at), is_plain, &is_inside, &misleading));
-        if (next > last) return 0;
+        if (UNLIKELY(next > last)) return 0;
     }
     if (at < length) next = put_marks(next, at, commas_of(last_block(source, length - at), is_plain, &is_inside, &misleading));
-    if (next > last) return 0;
+    if (UNLIKELY(next > last)) return 0;
     *next = length;
     if (!is_plain) w->has_commas = misleading != 0;
     return (uint32_t)(next - w->marks) + 1;
@@ -109,13 +109,13 @@ __attribute__((always_inline)) static inline bool walk(struct shape_walk *w, str
         size_t at = mark[0], end = w->source.length, last = end - SHAPE_SPAN;
         for (; at <= last; at = *++mark, step++) {
             size_t length = mark[1] - at, slot = length % SHAPE_GUESSES;
-            if (step->lengths[slot] != length || length > SHAPE_SPAN || !span_fits(source + at, step->guesses[slot].spans)) break;
+            if (UNLIKELY(step->lengths[slot] != length || length > SHAPE_SPAN || !span_fits(source + at, step->guesses[slot].spans))) break;
         }
         for (; at > last && at < end; at = *++mark, step++) {                  /* shorter than a span */
             size_t length = mark[1] - at, slot = length % SHAPE_GUESSES;
-            if (step->lengths[slot] != length || !span_fits_behind(source + last, step->guesses[slot].spans, at - last)) break;
+            if (UNLIKELY(step->lengths[slot] != length || !span_fits_behind(source + last, step->guesses[slot].spans, at - last))) break;
         }
-        if (at == end) return true;
+        if (LIKELY(at == end)) return true;
         if (!step_fits_anywhere(w, step, mark)) return false;
     }
 }
@@ -137,16 +137,16 @@ static bool find(struct shapes *shapes, struct text source, struct scan_event *e
     struct shape_walk *w = &shapes->walk;
     const struct shape *hot = shapes->hot;
     bool is_tried = shapes->pause == 0 && source.length >= SHAPE_BYTES_MIN && source.length <= LIMIT_PAYLOAD_BYTES_MAX;
-    if (!is_tried) {
+    if (UNLIKELY(!is_tried)) {
         shapes->pause -= shapes->pause > 0;
         shapes->marks_count = 0;
         return false;
     }
-    if (w->marks == NULL) shapes_make_marks(shapes);
+    if (UNLIKELY(w->marks == NULL)) shapes_make_marks(shapes);
     w->source = source;
     w->has_escapes = false;
     w->number++;
-    if (w->has_commas || hot == NULL) return find_again(shapes, event, values);
+    if (UNLIKELY(w->has_commas || hot == NULL)) return find_again(shapes, event, values);
     shapes->marks_count = find_marks(w, true);
     if (hot->steps_count + 1 != shapes->marks_count || !walk(w, hot->steps) || !shape_take(hot, w, shapes->values_count, event, values))
         return find_again(shapes, event, values);

@@ -283,7 +283,7 @@ void aggregates_add(const struct aggregates *a, struct pool *pool, struct held *
     bool is_first = (*numbers_at(record, a->count_at))++ == 0;
     for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++) {
         const struct value *v = &values[part->argument];
-        if (v->kind != VALUE_FLOAT || !add_float(part, record, v->number)) add_to_part(part, pool, record, work, values, is_first);
+        if (UNLIKELY(v->kind != VALUE_FLOAT || !add_float(part, record, v->number))) add_to_part(part, pool, record, work, values, is_first);
     }
 }
 
@@ -331,14 +331,14 @@ void aggregates_merge(const struct aggregates *a, struct pool *pool, struct held
     uint64_t *count = numbers_at(record, a->count_at), more = aggregates_count(a, later);
     if (more == 0) return;
     for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++)
-        if (!merge_plain(part, record, later)) merge_part(part, pool, record, work, later, *count == 0);
+        if (UNLIKELY(!merge_plain(part, record, later))) merge_part(part, pool, record, work, later, *count == 0);
     *count += more;
 }
 const struct held *aggregates_merged(const struct aggregates *a, struct pool *pool, const struct held *first, struct work *work, const struct held *later)
 {
     struct held *record = a->merged;
     memcpy(record, first, a->count_at + a->record.bytes);
-    for (const struct held *value = first, *end = first + a->record.values; value < end; value++)
+    for (const struct held *value = first, *end = first + a->record.values; held_may_have_block(pool) && value < end; value++)
         if (value->form != HELD_PLAIN) held_share(pool, value);
     aggregates_merge(a, pool, record, work, later);
     return record;
@@ -515,7 +515,7 @@ static inline struct value usual_result(const struct aggregates *a, enum aggrega
     if (is_extreme(part)) return held_get(&record[part->value], work);
     const uint64_t *numbers = numbers_at(record, part->bytes);
     bool is_plain_mean = kind == AGGREGATE_AVG && is_plain_sum(part, record) && (*numbers & SUM_COUNT) > 0;
-    return is_plain_mean ? value_float(exact_mean(EXACT_SUM, numbers + 1, *numbers & SUM_COUNT)) : part_result(a, kind, part, record, work);
+    return LIKELY(is_plain_mean) ? value_float(exact_mean(EXACT_SUM, numbers + 1, *numbers & SUM_COUNT)) : part_result(a, kind, part, record, work);
 }
 void aggregates_results(const struct aggregates *a, const struct held *record, struct work *work, struct aggregate_rows rows, struct value *results)
 {

@@ -97,10 +97,10 @@ __attribute__((always_inline)) static inline bool run_items(const struct build *
     if (fields == NULL) return false;
     for (const struct item *item = build->items, *end = item + count; item < end; item++) {
         if (values != NULL) next->value = *values++;
-        else if (item->given != PROGRAM_NONE) next->value = vm->given[item->given];
+        else if (item->given != PROGRAM_NONE) next->value = value_copy(&vm->given[item->given]);
         else next->value = item_value(vm, item);
         next->key = item->name;
-        if (has_form || !text_is(item->name, "event_type")) next += next->value.kind != VALUE_NULL;
+        if (LIKELY(has_form) || !text_is(item->name, "event_type")) next += next->value.kind != VALUE_NULL;
         else if (next->value.kind == VALUE_STRING && next->value.count > 0) built->type = value_text(next->value);
     }
     built->fields = fields;
@@ -158,7 +158,7 @@ bool build_run(const struct build *build, struct vm *vm, const struct event *eve
     const struct program_operator *op = build->op;
     event_begin(built, op->type.length > 0 ? op->type : event->type, event->time_ms);
     vm->event = event;
-    return op->is_all ? run_all(build, vm, built) : run_items(build, vm, NULL, built);
+    return UNLIKELY(op->is_all) ? run_all(build, vm, built) : run_items(build, vm, NULL, built);
 }
 
 bool build_run_values(const struct build *build, struct vm *vm, const struct value *values, struct event *built)

@@ -120,10 +120,10 @@ struct value event_read_path(struct work *work, const struct event *event, const
 {
     const struct program_path *path = &program->paths[index];
     bool is_number = event->kind != EVENT_BUILT && path->segments_count == 1 && event->values[path->field].kind == SCAN_NUMBER;
-    if (!is_number) return find_path(work, event, program, index);
+    if (UNLIKELY(!is_number)) return find_path(work, event, program, index);
     struct text text = event->values[path->field].text;
     struct number_short simple;
-    if (!number_read_short(text, &simple)) return read_long_number(text, &event->cache[index]);
+    if (UNLIKELY(!number_read_short(text, &simple))) return read_long_number(text, &event->cache[index]);
     return event->cache[index] = value_of_parsed(number_of_short(&simple));
 }
 
@@ -318,7 +318,7 @@ __attribute__((noinline)) static bool append_built(struct work *work, const stru
 
 bool event_append_json(struct work *work, const struct event *event, struct text_builder *out)
 {
-    if (event->kind == EVENT_BUILT && event->form != NULL && has_own_time(event)) return append_formed(work, event, out);
+    if (LIKELY(event->kind == EVENT_BUILT && event->form != NULL && has_own_time(event))) return append_formed(work, event, out);
     if (event->kind != EVENT_ORIGINAL) return append_built(work, event, out);
     text_append(out, event->payload);
     return true;

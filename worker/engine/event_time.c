@@ -2,6 +2,7 @@
  * store whose timers bring the events back in order; all that is due before has happened by then. */
 
 #include "common/base/mem.h"
+#include "common/json/number_short.h"
 #include "worker/engine/streams.h"
 
 enum waiting { WAITING_SOURCE, WAITING_PAYLOAD, WAITING_TYPE, WAITING_TOPIC, WAITING_ROUTE, WAITING_VALUES };
@@ -17,6 +18,8 @@ void event_time_open(struct pipeline *p)
     bool is_timed = false;
     for (uint32_t i = 0; i < p->sources_count; i++) {
         const struct program_from *from = p->sources[i].from;
+        const struct program_path *path = from->time.code.count == 0 || from->time.path == PROGRAM_NONE ? NULL : &p->program->paths[from->time.path];
+        p->sources[i].time_field = path != NULL && path->segments_count == 1 ? path->field : PROGRAM_NONE;
         is_timed |= from->time.code.count > 0;
         if (from->lateness_ms > lateness_ms) lateness_ms = from->lateness_ms;
     }
@@ -47,12 +50,12 @@ __attribute__((noinline)) static struct value read_any_time(struct pipeline *p, 
     return field.kind == VALUE_INT ? value_timestamp(field.integer) : builtin_call(&p->vm, BUILTIN_TIMESTAMP, (struct value[]){ field }, 1);
 }
 /* Mostly it is a field that holds milliseconds. */
-static inline bool read_time(struct pipeline *p, const struct program_from *from, int64_t *time_ms)
+static inline bool read_time(struct pipeline *p, const struct source *source, int64_t *time_ms)
 {
-    const struct program_path *path = from->time.path == PROGRAM_NONE ? NULL : &p->program->paths[from->time.path];
-    bool is_number = path != NULL && path->segments_count == 1 && p->values[path->field].kind == SCAN_NUMBER;
-    struct number ms = is_number ? number_parse(p->values[path->field].text) : (struct number){ .kind = NUMBER_OVERFLOW };
-    struct value time = ms.kind == NUMBER_INT ? value_timestamp(ms.i) : read_any_time(p, from);
+    uint64_t ms;
+    const struct scan_value *field = source->time_field == PROGRAM_NONE ? NULL : &p->values[source->time_field];
+    bool is_ms = field != NULL && field->kind == SCAN_NUMBER && number_read_digits(field->text, &ms);
+    struct value time = LIKELY(is_ms) ? value_timestamp((int64_t)ms) : read_any_time(p, source->from);
     *time_ms = time.integer;
     return time.kind == VALUE_TIMESTAMP;
 }
@@ -151,10 +154,10 @@ static bool is_ahead(const struct pipeline *p, const struct program_from *from, 
     return !p->options.is_replay && time_ms - (int64_t)p->counters.last_event_ms > from->ahead_ms_max;
 }
 
-void event_time_see(struct pipeline *p, const struct program_from *from)
+void event_time_see(struct pipeline *p, const struct source *source)
 {
     int64_t time_ms;
-    if (!read_time(p, from, &time_ms) || is_ahead(p, from, time_ms)) return;
+    if (!read_time(p, source, &time_ms) || is_ahead(p, source->from, time_ms)) return;
     let_others_run(p, time_ms - p->event_time->lateness_ms);
     p->outputs = p->dropped = 0;
     p->is_kept = false;
@@ -164,11 +167,11 @@ bool event_time_take(struct pipeline *p, struct source *source, const struct arr
 {
     const struct program_from *from = source->from;
     int64_t time_ms;
-    if (!read_time(p, from, &time_ms)) {
+    if (UNLIKELY(!read_time(p, source, &time_ms))) {
         input_reject(p, PIPELINE_REJECTED_NO_TIME, arrival->payload, result);
-    } else if (is_ahead(p, from, time_ms)) {
+    } else if (UNLIKELY(is_ahead(p, from, time_ms))) {
         input_reject(p, PIPELINE_REJECTED_AHEAD, arrival->payload, result);
-    } else if (time_ms < p->vm.now_ms || time_ms < p->event_time->target_ms) {
+    } else if (UNLIKELY(time_ms < p->vm.now_ms || time_ms < p->event_time->target_ms)) {
         p->counters.events_late++;
         count_sources(p, true);
         p->counters.last_late_by_ms = (uint64_t)((p->vm.now_ms > p->event_time->target_ms ? p->vm.now_ms : p->event_time->target_ms) - time_ms);
@@ -179,7 +182,7 @@ bool event_time_take(struct pipeline *p, struct source *source, const struct arr
         reach(p, time_ms);
         p->outputs = p->dropped = 0;
         p->is_kept = false;
-        if (!p->event_time->is_behind) return true;
+        if (LIKELY(!p->event_time->is_behind)) return true;
         wait_for(p, arrival, time_ms);
         result->fate = PIPELINE_PASSED;
         result->is_waiting = true;

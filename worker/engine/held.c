@@ -145,6 +145,7 @@ static void release(struct pool *pool, const struct held *held)
 {
     if (held->form == HELD_PLAIN || --held->block->owners > 0) return;
     for (uint32_t i = 0; i < held_list_count(held); i++) release(pool, &items_of(held)[i]);
+    pool->blocks--;
     pool_free(pool, held->block, block_bytes(held->block));
 }
 void held_release(struct pool *pool, const struct held *held)
@@ -156,6 +157,7 @@ static struct held_block *new_block(struct pool *pool, size_t length)
 {
     size_t bytes = pool_room(sizeof(struct held_block) + length);
     struct held_block *block = pool_alloc(pool, bytes);
+    pool->blocks++;
     *block = (struct held_block){ .owners = 1, .capacity = (uint32_t)(bytes - sizeof *block) };
     return block;
 }

@@ -47,7 +47,7 @@ struct value held_get_any(const struct held *held, struct work *work);
 /* What it holds; text is borrowed until `held` changes. */
 static inline struct value held_get(const struct held *held, struct work *work)
 {
-    if (held_is_scalar(held->kind)) return (struct value){ .kind = held->kind, .integer = held->integer };
+    if (LIKELY(held_is_scalar(held->kind))) return (struct value){ .kind = held->kind, .integer = held->integer };
     bool is_short_text = held->form == HELD_PLAIN && (held->kind == VALUE_STRING || held->kind == VALUE_UNSET);
     if (!is_short_text) return held_get_any(held, work);
     return (struct value){ .kind = held->kind, .is_source = held->is_source, .count = held->length, .string = held->text };
@@ -61,23 +61,26 @@ void held_push(struct pool *pool, struct held *array, struct work *work, struct 
 void held_shift(struct pool *pool, struct held *array, struct work *work, uint32_t count);
 /* All of them, also more than a value can have. NULL: there are none, or no memory is left for this input. */
 const struct value *held_items(const struct held *array, struct work *work, uint32_t *count);
+/* If no value has one, those that go need not be looked at: they are old, and would have to come from memory for that. */
+static inline bool held_may_have_block(const struct pool *pool) { return UNLIKELY(pool->blocks > 0); }
 void held_release(struct pool *pool, const struct held *held);                  /* of one that is not plain, and is not used again */
 static inline void held_release_all(struct pool *pool, const struct held *values, uint32_t count)     /* plain or not; they are left as they are */
 {
+    if (!held_may_have_block(pool)) return;
     for (const struct held *end = values + count; values < end; values++)
         if (values->form != HELD_PLAIN) held_release(pool, values);
 }
 static inline void held_clear(struct pool *pool, struct held *held)             /* null again */
 {
-    if (held->form != HELD_PLAIN) held_release(pool, held);
+    if (UNLIKELY(held->form != HELD_PLAIN)) held_release(pool, held);
     *held = (struct held){ 0 };
 }
 void held_share(struct pool *pool, const struct held *copy);                    /* the bytes of one that is not plain were copied here */
 static inline void held_copy(struct pool *pool, struct held *held, const struct held *from)
 {
     struct held copy = *from;
-    if (copy.form != HELD_PLAIN) held_share(pool, from);
-    if (held->form != HELD_PLAIN) held_release(pool, held);
+    if (UNLIKELY(copy.form != HELD_PLAIN)) held_share(pool, from);
+    held_release_all(pool, held, 1);
     *held = copy;
 }
 

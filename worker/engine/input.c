@@ -34,7 +34,7 @@ static void end_input(struct pipeline *p, struct pipeline_result *result)
 bool input_match(struct pipeline *p, uint32_t route, struct text topic)
 {
     bool is_same = route == p->matched_route && text_equal_short(topic, text_builder_view(&p->matched_topic));
-    if (!is_same) routes_mark_sources(p, route, topic);
+    if (UNLIKELY(!is_same)) routes_mark_sources(p, route, topic);
     return p->has_matched;
 }
 
@@ -96,7 +96,7 @@ static inline bool deliver_to(struct pipeline *p, const struct event *event, con
     if (!takes(feed)) return false;
     stream_begin(p, feed->stream);
     p->input = feed->at;
-    if (feed->input != NULL && !stream_input_takes(p, feed->stream, feed->input, event)) {
+    if (UNLIKELY(feed->input != NULL) && !stream_input_takes(p, feed->stream, feed->input, event)) {
         if (p->options.on_reason != NULL) reason_of_branch(p, feed->stream, feed->input, event);
         return true;
     }
@@ -148,7 +148,7 @@ static inline void deliver(struct pipeline *p, struct event *event, struct route
     uint64_t faults = p->vm.work.faults;
     count_input(p, route);
     event->type = route->type;                              /* the same bytes */
-    bool is_taken = route->index == NULL ? deliver_to_all(p, event, route) : deliver_to_candidates(p, event, route);
+    bool is_taken = LIKELY(route->index == NULL) ? deliver_to_all(p, event, route) : deliver_to_candidates(p, event, route);
     find_fate(p, is_taken, faults, result);
 }
 
@@ -202,11 +202,11 @@ static void ask_sources(struct pipeline *p, const struct naming *naming)
         bool is_asked = source->is_matched && source->from->is_value == p->rest.is_value;
         struct route *route = is_asked ? route_for(p, source, naming) : NULL;
         source->is_taking = route == &p->routes[source->type];
-        if (route != NULL) route->is_met = true;
+        if (LIKELY(route != NULL)) route->is_met = true;
     }
     for (uint32_t i = 0; i < p->sources_count; i++) {
         struct route *route = p->sources[i].is_earlier && p->sources[i].from->is_value == p->rest.is_value ? route_for(p, &p->sources[i], naming) : NULL;
-        if (route != NULL) route->is_met = false;
+        if (LIKELY(route != NULL)) route->is_met = false;
     }
     for (uint32_t i = 0; i < p->program->types_count; i++) count(&p->routes[i].events, p->routes[i].is_met);
     for (uint32_t i = 0; i < p->counted_count; i++) count(&p->counted[i]->events_out, p->counted[i]->is_taking);
@@ -244,7 +244,7 @@ __attribute__((noinline)) static void deliver_unnamed(struct pipeline *p, struct
     if (!naming.is_named && p->original.scan.is_envelope) read_flat(p, source);
     struct route *route = naming.is_named ? naming.route : p->plain;
     if (p->has_own_rules || (route == NULL && !naming.is_named)) deliver_to_each(p, &naming, result);
-    else if (route != NULL) deliver(p, &p->original, route, result);
+    else if (LIKELY(route != NULL)) deliver(p, &p->original, route, result);
     if (route == NULL && naming.is_named && result->fate == PIPELINE_UNROUTED) result->unknown_type = p->original.scan.type.text;
 }
 
@@ -312,7 +312,7 @@ static inline void run_original(struct pipeline *p, struct route *route, struct 
     p->original.time_ms = time_ms;
     p->original.payload = payload;
     stream_forget_values(p);
-    if (route != NULL) deliver(p, &p->original, route, result);
+    if (LIKELY(route != NULL)) deliver(p, &p->original, route, result);
     else deliver_unnamed(p, source, result);
 }
 
@@ -324,7 +324,7 @@ __attribute__((noinline)) static void run_injected(struct pipeline *p, struct te
     event.kind = EVENT_INJECTED;
     event.time_ms = time_ms;
     stream_forget_values(p);
-    if (route != NULL) deliver(p, &event, route, result);
+    if (LIKELY(route != NULL)) deliver(p, &event, route, result);
     else result->unknown_type = type;
 }
 
@@ -379,7 +379,7 @@ __attribute__((noinline)) static struct source *timing_source(struct pipeline *p
 __attribute__((noinline)) static void see_time(struct pipeline *p, const struct arrival *arrival)
 {
     const struct source *source = timing_source(p, arrival);
-    if (source != NULL) event_time_see(p, source->from);
+    if (source != NULL) event_time_see(p, source);
 }
 
 __attribute__((noinline)) static void take_timed(struct pipeline *p, const struct arrival *arrival, struct pipeline_result *result)
@@ -388,8 +388,8 @@ __attribute__((noinline)) static void take_timed(struct pipeline *p, const struc
     bool are_all = route != NULL && route == p->plain;
     for (struct source **one = p->counted, **end = one + p->counted_count; are_all && one != end; one++) (*one)->is_taking = true;
     struct source *source = are_all ? p->counted[0] : timing_source(p, arrival);
-    if (source != NULL && !event_time_take(p, source, arrival, result)) return;
-    if (route != NULL) run_original(p, route, arrival->source, arrival->payload, p->vm.now_ms, result);
+    if (LIKELY(source != NULL) && !event_time_take(p, source, arrival, result)) return;
+    if (LIKELY(route != NULL)) run_original(p, route, arrival->source, arrival->payload, p->vm.now_ms, result);
     else input_run(p, arrival, p->vm.now_ms, result);
 }
 
@@ -397,11 +397,11 @@ __attribute__((noinline)) static void take_timed(struct pipeline *p, const struc
 static inline void read_original(struct pipeline *p, struct text source, struct text payload, struct pipeline_result *result)
 {
     enum scan_status status = scan_event(p->keys, source, &p->original.scan, p->values);
-    if (status != SCAN_OK) {
+    if (UNLIKELY(status != SCAN_OK)) {
         read_other(p, status, source, payload, result);
         return;
     }
-    if (p->sequence_field != PROGRAM_NONE) read_number(p, result);
+    if (UNLIKELY(p->sequence_field != PROGRAM_NONE)) read_number(p, result);
     if (p->is_shared && !is_partition_ours(p, true)) {
         if (p->event_time != NULL) see_time(p, &(struct arrival){ .source = source, .payload = payload });
         result->fate = PIPELINE_FILTERED;
@@ -467,7 +467,7 @@ void pipeline_input(struct pipeline *p, uint32_t route, struct text topic, struc
     begin_input(p, now_ms, result);
     if (route == PIPELINE_INJECTED) topic = text_slice(NULL, 0);
     if (input_match(p, route, topic)) {
-        if (p->has_own_rules) read_for_each(p, source, result);
+        if (UNLIKELY(p->has_own_rules)) read_for_each(p, source, result);
         else read_original(p, source, source, result);
     }
     end_input(p, result);
@@ -503,7 +503,7 @@ void pipeline_inject(struct pipeline *p, struct text event_type, struct bytes fi
     arrival.payload = arrival.source;
     (void)input_match(p, PIPELINE_INJECTED, text_slice(NULL, 0));
     enum scan_status status = scan_injected(p, arrival.source);
-    if (status != SCAN_OK) reject(p, status, arrival.source, result);
+    if (UNLIKELY(status != SCAN_OK)) reject(p, status, arrival.source, result);
     else if (p->event_time != NULL) take_timed(p, &arrival, result);
     else run_injected(p, event_type, p->vm.now_ms, result);
     end_input(p, result);

@@ -17,7 +17,7 @@ struct key key_of_any(struct work *work, struct bytes_buffer *memory, struct val
 static inline struct key key_of(struct work *work, struct bytes_buffer *memory, struct value v)
 {
     uint8_t *data = memory->data;
-    if (v.kind != VALUE_INT || memory->capacity < KEY_NUMBER_BYTES) return key_of_any(work, memory, v);
+    if (UNLIKELY(v.kind != VALUE_INT || memory->capacity < KEY_NUMBER_BYTES)) return key_of_any(work, memory, v);
     data[0] = VALUE_INT;
     memcpy(data + 1, &v.integer, sizeof v.integer);
     memory->length = KEY_NUMBER_BYTES;

@@ -109,7 +109,7 @@ __attribute__((noinline)) static void note_time(const struct pipeline *p, const 
 }
 static double bound_of(const struct held *held)
 {
-    if (held->kind == VALUE_FLOAT) return held->number;
+    if (LIKELY(held->kind == VALUE_FLOAT)) return held->number;
     return held->kind == VALUE_INT && held->integer <= EXACT_MAX && held->integer >= -EXACT_MAX ? (double)held->integer : (double)NAN;
 }
 static inline void capture(struct offer *offer, const struct match *m, struct held *row, struct run *run, uint32_t step)
@@ -120,11 +120,11 @@ static inline void capture(struct offer *offer, const struct match *m, struct he
         if ((offer->shared_known >> at->shared & 1) == 0) make_shared(offer, m, at->shared);
         held_copy(&offer->stage->store.pool, &row[at->index], &m->shared[at->shared]);
     }
-    if (way->shared_count < way->captures_count) capture_own(offer, way, row);
+    if (UNLIKELY(way->shared_count < way->captures_count)) capture_own(offer, way, row);
     run->input = (uint16_t)offer->input;
     run->at[way->group] = (uint8_t)step;
     run->bound = way->bound == PROGRAM_NONE ? 0 : bound_of(&row[way->bound]);
-    if (m->has_more) note_time(offer->p, m, run);
+    if (UNLIKELY(m->has_more)) note_time(offer->p, m, run);
 }
 
 /* ---- conditions ---- */
@@ -216,7 +216,7 @@ static inline void make_gate(struct offer *offer, const struct match *m, uint32_
     struct gate *gate = &m->gates[at];
     offer->gates_known |= UINT64_C(1) << at;
     if (m->ways[at].shares_gate) {                          /* those without code are made in order */
-        *gate = gate[-1];
+        *gate = (struct gate){ gate[-1].low, gate[-1].high, gate[-1].is_enough };       /* not as one vector: it was just written */
         return;
     }
     if (next->input != offer->input || !fits_alone(offer, condition)) {
@@ -314,7 +314,7 @@ __attribute__((always_inline)) static inline void advance(struct offer *offer, s
     const struct match *m = offer->stage->own;
     offer->p->is_kept = true;
     capture(offer, m, row, run, step);
-    bool is_matched = m->program->groups_count == 1 ? m->ways[step].is_match : is_complete(m, run) && !m->program->is_absence;
+    bool is_matched = LIKELY(m->program->groups_count == 1) ? m->ways[step].is_match : is_complete(m, run) && !m->program->is_absence;
     run->is_matched = is_matched;
     run->is_over = is_matched & m->matches_once;
 }
@@ -336,7 +336,8 @@ static uint32_t first_step(struct offer *offer)
 {
     const struct match *m = offer->stage->own;
     const struct program_step *first = m->program->steps;
-    if (m->begins_plainly) return first->input == offer->input && fits_alone(offer, &first->condition) && !work_is_spent(&offer->p->vm.work) ? 0 : PROGRAM_NONE;
+    if (LIKELY(m->begins_plainly))
+        return first->input == offer->input && fits_alone(offer, &first->condition) && !work_is_spent(&offer->p->vm.work) ? 0 : PROGRAM_NONE;
     for (uint32_t g = 0; g < m->program->groups_count; g++)
         if (is_step_taking(offer, m->blank, NULL, m->group_steps[g], false)) return m->group_steps[g];
     return PROGRAM_NONE;
@@ -362,7 +363,7 @@ static struct cell *begin_run(struct offer *offer, struct key key, struct cell *
     const struct match *m = offer->stage->own;
     memcpy(row, m->blank, m->program->captures_count * sizeof *row);
     run->ends_ms = after(offer->p->vm.now_ms, m->length_ms);
-    if (m->has_more) *more_of(run) = (struct run_more){ .first_ms = offer->p->vm.now_ms, .born = store->turn };
+    if (UNLIKELY(m->has_more)) *more_of(run) = (struct run_more){ .first_ms = offer->p->vm.now_ms, .born = store->turn };
     memset(run->at, NO_STEP, sizeof run->at);
     advance(offer, row, run, step);
     return cell;
@@ -441,7 +442,7 @@ __attribute__((noinline)) static void expect_absence(struct pipeline *p, struct 
 static void expect_end(struct pipeline *p, struct stage *stage, struct cell *cell, const struct run *run)
 {
     bool is_next = run->ends_ms != STORE_NEVER && (cell->due_ms == STORE_NEVER || run->ends_ms >= cell->due_ms);
-    if (stage->op->match->is_absence) expect_absence(p, stage, cell);
+    if (UNLIKELY(stage->op->match->is_absence)) expect_absence(p, stage, cell);
     else if (is_next) stage_set_due(p, stage, cell, run->ends_ms + 1);
 }
 static void match_due(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
@@ -494,7 +495,7 @@ static void offer_to_run_at(struct offer *offer, struct cell *cell, uint32_t ind
         if (run->bound < gate->low || run->bound > gate->high || has_taken_already(offer, run)) return;
         is_taken = gate->is_enough && !isnan(run->bound);
     }
-    if (is_taken) advance(offer, captures, run, run->at[0] + 1u);
+    if (LIKELY(is_taken)) advance(offer, captures, run, run->at[0] + 1u);
     else offer_to_run(offer, captures, run);
     bool is_done = run->is_over | run->is_matched;
     offer->first = is_done && offer->first > index ? index : offer->first;
@@ -507,9 +508,9 @@ static void offer_to_runs(struct offer *offer, struct cell *cell)
     uint32_t count = cell->rows_count;
     size_t run_bytes = stage->store.form.row.bytes;
     if (!work_charge(&offer->p->vm.work, count)) return;
-    offer->first = count;
     char *runs = cell_row_bytes(&stage->store, cell, 0);
     store_fetch(runs);
+    offer->first = count;
     store_fetch(cell_row(&stage->store, cell, count < 2 ? 0 : count - 2));     /* the youngest go on most often */
     store_fetch(cell_row(&stage->store, cell, count));
     for (uint32_t steps = m->straight & m->plain; steps != 0; steps &= steps - 1) make_gate(offer, m, (uint32_t)__builtin_ctz(steps));
@@ -521,7 +522,7 @@ static void offer_to_runs(struct offer *offer, struct cell *cell)
         }
     }
     if (offer->end > 0) finish_runs(offer->p, stage, cell, offer->first, offer->end);
-    if (stage->op->match->is_absence) expect_absence(offer->p, stage, cell);
+    if (UNLIKELY(stage->op->match->is_absence)) expect_absence(offer->p, stage, cell);
 }
 static bool match_take(struct pipeline *p, struct stage *stage, const struct event *event)
 {
@@ -532,10 +533,10 @@ static bool match_take(struct pipeline *p, struct stage *stage, const struct eve
     struct key key = { 0 };
     struct cell *cell = NULL;
     bool is_linked = links != NULL;
-    if (op->code.count > 0) key = key_at(&offer, &op->code, op->path);
-    if (is_linked && m->wakes[offer.input]) key = key_at(&offer, NULL, links[offer.input]);
+    if (LIKELY(op->code.count > 0)) key = key_at(&offer, &op->code, op->path);
+    if (UNLIKELY(is_linked && m->wakes[offer.input])) key = key_at(&offer, NULL, links[offer.input]);
     if (m->wakes[offer.input]) cell = store_find(&stage->store, key);
-    if (cell != NULL) offer_to_runs(&offer, cell);
+    if (LIKELY(cell != NULL)) offer_to_runs(&offer, cell);
     uint32_t step = offer.has_taken ? PROGRAM_NONE : first_step(&offer);
     struct cell *before = cell;
     if (step != PROGRAM_NONE) {
@@ -548,7 +549,7 @@ static bool match_take(struct pipeline *p, struct stage *stage, const struct eve
         if (run->is_matched) finish_runs(p, stage, cell, cell->rows_count - 1, cell->rows_count);
         if (cell != before && cell->rows_count == 0) store_remove(&stage->store, cell);
     }
-    if (before != NULL && before->rows_count == 0) store_remove(&stage->store, before);
+    if (UNLIKELY(before != NULL && before->rows_count == 0)) store_remove(&stage->store, before);
     if (offer.shared_known != 0) forget_shared(&offer);
     return false;
 }

@@ -143,7 +143,7 @@ void pipeline_input(struct pipeline *pipeline, uint32_t route, struct text topic
 /* Does it have so many partitions that pipeline_prefetch pays? To be asked now and then: it looks at all operators that remember. */
 bool pipeline_wants_prefetch(struct pipeline *pipeline);
 /* Any bytes that will probably be the input after the next PIPELINE_AHEAD: what that needs is fetched from memory meanwhile. It changes no result. */
-#define PIPELINE_AHEAD 2u
+#define PIPELINE_AHEAD 3u
 void pipeline_prefetch(struct pipeline *pipeline, struct bytes payload);
 /* The next event of the last message, as if it had come by itself. Only if the last result has_more; topic and payload are still borrowed. */
 void pipeline_next(struct pipeline *pipeline, struct pipeline_result *result);

@@ -131,6 +131,6 @@ void pool_review(struct pool *pool)
 
 void pool_close(struct pool *pool)
 {
-    INVARIANT(pool->used_bytes == 0 && pool->held_bytes == 0);
+    INVARIANT(pool->used_bytes == 0 && pool->held_bytes == 0 && pool->blocks == 0);
     give_back_all(pool);
 }

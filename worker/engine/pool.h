@@ -15,6 +15,7 @@ struct pool {                            /* zeroed is empty */
     size_t free_bytes;
     size_t used_bytes;                   /* what operators hold */
     size_t held_bytes;                   /* the same without spare room, each copy counted: equal for equal states, so they reach a limit together */
+    size_t blocks;                       /* pieces that values hold (held.h) */
     size_t most_bytes;                   /* of these, since the system got back what was free */
     size_t trimmed_bytes;                /* in use then; 0: hardly any */
     uint32_t given[POOL_SIZES];          /* by size: pieces that were given back, and not asked for again */

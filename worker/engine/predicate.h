@@ -49,7 +49,7 @@ static inline bool predicate_is_within(const struct predicate_test *test, struct
 {
     const struct predicate_ranges *r = &test->ranges;
     bool is_inside = false;
-    if (v.kind == VALUE_FLOAT) is_inside = (r->float_low <= v.number) & (v.number <= r->float_high);
+    if (LIKELY(v.kind == VALUE_FLOAT)) is_inside = (r->float_low <= v.number) & (v.number <= r->float_high);
     else if (v.kind == VALUE_INT) is_inside = (r->int_low <= v.integer) & (v.integer <= r->int_high);
     return is_inside != test->is_outside;
 }

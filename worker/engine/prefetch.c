@@ -1,61 +1,83 @@
-/* With many partitions an event waits twice for memory: for the slot of its key, then for its cell. That takes longer than all the rest. So messages that
- * are there already are read once more, early, and what they will need is fetched while others run (software-pipelined prefetching: Chen, Ailamaki,
- * Gibbons, Mowry, "Improving hash join performance through prefetching", 2004). Nothing but time depends on it. */
-#include "common/base/mem.h"
+/* With many partitions an event waits three times for memory: for the slot of its key, for its cell, for the rows of that. That takes longer than all the
+ * rest. So the keys of messages that are there already are guessed early, and what they will need is fetched while others run (software-pipelined
+ * prefetching: Chen, Ailamaki, Gibbons, Mowry, "Improving hash join performance through prefetching", 2004). Nothing but time depends on it. */
+#include "common/json/number_short.h"
 #include "worker/engine/streams.h"
 
-#define CELLS_MANY 100000u               /* fewer are mostly in a cache, and reading twice costs more than it saves */
+#define CELLS_MANY 100000u               /* fewer are mostly in a cache, and guessing costs more than it saves */
 
-/* Of the message: the one that the stage's key mostly is. PROGRAM_NONE: it has none, or one that is computed. */
-static uint32_t field_of_key(const struct pipeline *p, const struct stage *stage)
+/* Of the message: the one that the stage's key mostly is. Empty: it has none, or one that is computed. */
+static struct text field_of_key(const struct pipeline *p, const struct stage *stage)
 {
-    if (stage->op == NULL) return PROGRAM_NONE;
+    if (stage->op == NULL) return TEXT("");
     const struct program_operator *op = stage->op, *first = op - stage->index;
     bool has_own = op->kind == OPERATOR_MATCH;
     while (!has_own && op > first && op->kind != OPERATOR_PARTITION_BY) op--;
-    if ((!has_own && op->kind != OPERATOR_PARTITION_BY) || op->code.count == 0 || op->path == PROGRAM_NONE) return PROGRAM_NONE;
-    return p->program->paths[op->path].segments_count == 1 ? p->program->paths[op->path].field : PROGRAM_NONE;
+    if ((!has_own && op->kind != OPERATOR_PARTITION_BY) || op->code.count == 0 || op->path == PROGRAM_NONE) return TEXT("");
+    const struct program_path *path = &p->program->paths[op->path];
+    return path->segments[path->segments_count - 1];
 }
 
 bool pipeline_wants_prefetch(struct pipeline *p)
 {
     struct prefetch *ahead = &p->ahead;
-    uint32_t most = CELLS_MANY - 1;
-    ahead->store = NULL;
+    const struct stage *largest = NULL;
+    uint32_t most = CELLS_MANY;
     for (uint32_t i = 0; i < p->keepers_count; i++) {
-        const struct stage *stage = p->keepers[i];
-        if (stage->store.count <= most || field_of_key(p, stage) == PROGRAM_NONE) continue;
-        most = stage->store.count;
-        ahead->store = &stage->store;
-        ahead->field = field_of_key(p, stage);
+        if (p->keepers[i]->store.count < most || field_of_key(p, p->keepers[i]).length == 0) continue;
+        largest = p->keepers[i];
+        most = largest->store.count;
     }
-    if (ahead->store != NULL && ahead->values == NULL) ahead->values = mem_zalloc_array(scan_keys_count(p->keys) + 1, sizeof *ahead->values);
-    return ahead->store != NULL;
+    ahead->store = largest == NULL ? NULL : &largest->store;
+    if (largest == NULL) return false;
+    text_builder_clear(&ahead->name);
+    text_append_char(&ahead->name, '"');
+    text_append(&ahead->name, field_of_key(p, largest));
+    text_append(&ahead->name, TEXT("\":"));
+    return true;
 }
 
-/* Without one if it cannot be read at once. */
-static struct key coming_key(struct pipeline *p, struct bytes payload)
+/* What follows the name: that stands where it stood last time, as a rule. */
+static struct text behind_name(struct prefetch *ahead, struct text payload)
 {
-    struct prefetch *ahead = &p->ahead;
-    struct scan_event event;
-    if (scan_event(p->keys, text_slice((const char *)payload.data, payload.length), &event, ahead->values) != SCAN_OK) return (struct key){ 0 };
-    const struct scan_value *field = &ahead->values[ahead->field];
-    if (field->kind != SCAN_NUMBER && field->kind != SCAN_STRING) return (struct key){ 0 };        /* these spend nothing of the program's */
-    return key_of(&p->vm.work, &ahead->key, field->kind == SCAN_NUMBER ? value_of_number(field->text) : value_string(field->text));
+    struct text name = text_builder_view(&ahead->name);
+    if (ahead->name_at + name.length > payload.length || !text_equal_short(name, text_slice(payload.data + ahead->name_at, name.length))) {
+        const char *found = memmem(payload.data, payload.length, name.data, name.length);
+        if (found == NULL) return TEXT("");
+        ahead->name_at = (size_t)(found - payload.data);
+    }
+    size_t at = ahead->name_at + name.length;
+    at += at < payload.length && payload.data[at] == ' ';
+    return text_slice(payload.data + at, payload.length - at);
 }
 
-/* Both are asked for together: the processor stands still while it looks up their pages, and can do that for two at a time. */
+/* A guess, of any bytes: right for plain texts and whole numbers that are not negative. */
+static struct value value_in_front(struct text rest)
+{
+    if (rest.length > 0 && rest.data[0] == '"') {
+        const char *end = memchr(rest.data + 1, '"', rest.length - 1);
+        return end == NULL ? value_null() : value_string(text_slice(rest.data + 1, (size_t)(end - rest.data - 1)));
+    }
+    uint64_t number = 0;
+    if (rest.length >= NUMBER_SHORT_DIGITS) {
+        uint64_t digits = number_load_digits(rest.data, NUMBER_SHORT_DIGITS), others = number_others_than_digits(digits);
+        if (others != 0) return value_int(number_join_digits(digits << 8 << (63 - __builtin_ctzll(others))));
+    }
+    for (size_t i = 0; i < rest.length && rest.data[i] >= '0' && rest.data[i] <= '9'; i++) number = number * 10 + (uint64_t)(rest.data[i] - '0');
+    return value_int((int64_t)number);
+}
+
+/* All are asked for together: the processor stands still while it looks up their pages, and can do that for several at a time. */
 void pipeline_prefetch(struct pipeline *p, struct bytes payload)
 {
     struct prefetch *ahead = &p->ahead;
     if (ahead->store == NULL) return;
-    uint32_t hash_before = ahead->hash;
-    ahead->hash = store_fetch_slot(ahead->store, coming_key(p, payload));
-    store_fetch_cell(ahead->store, hash_before);
+    struct value value = value_in_front(behind_name(ahead, text_slice((const char *)payload.data, payload.length)));
+    store_fetch_ahead(ahead->store, key_of(&p->vm.work, &ahead->key, value), ahead->hashes);
 }
 
 void prefetch_free(struct prefetch *ahead)
 {
-    free(ahead->values);
+    text_builder_free(&ahead->name);
     bytes_buffer_free(&ahead->key);
 }

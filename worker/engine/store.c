@@ -56,7 +56,8 @@ static size_t cell_size(const struct store *store, uint32_t key_bytes)
 }
 static void clear_rows(struct store *store, const struct cell *cell, uint32_t count)
 {
-    for (uint32_t i = 0; i < count && store->form.row.values > 0; i++) held_release_all(&store->pool, cell_row(store, cell, i), store->form.row.values);
+    if (!held_may_have_block(&store->pool)) return;
+    for (uint32_t i = 0; i < count; i++) held_release_all(&store->pool, cell_row(store, cell, i), store->form.row.values);
 }
 static void cell_free(struct store *store, struct cell *cell)
 {
@@ -161,7 +162,7 @@ static uint32_t take_place(struct store *store)
 }
 __attribute__((always_inline)) static inline struct cell *find(struct store *store, struct key key)
 {
-    if (store->count == 0) return NULL;
+    if (UNLIKELY(store->count == 0)) return NULL;
     struct cell *cell = store->slots[slot_of(store, key, (uint32_t)key_hash(key, store->seed))].cell;
     if (cell != NULL) cell->used = ++store->turn;
     return cell;
@@ -172,20 +173,26 @@ struct cell *store_find(struct store *store, struct key key)
 {
     return key.length == KEY_NUMBER_BYTES ? find(store, (struct key){ .data = key.data, .length = KEY_NUMBER_BYTES }) : find_any(store, key);
 }
-uint32_t store_fetch_slot(const struct store *store, struct key key)
-{
-    uint32_t hash = (uint32_t)key_hash(key, store->seed);
-    if (store->count == 0) return hash;
-    __builtin_prefetch(&store->slots[hash & (store->slots_count - 1)]);
-    __builtin_prefetch(&store->slots[(hash + 3) & (store->slots_count - 1)]);  /* where probing may end */
-    return hash;
-}
-void store_fetch_cell(const struct store *store, uint32_t hash)
+/* Mostly: or another one, or NULL. Without a branch, which no processor could guess. */
+static inline const struct cell *likely_cell(const struct store *store, uint32_t hash)
 {
     uint32_t mask = store->slots_count - 1, slot = hash & mask;
+    for (int i = 0; i < 3; i++) slot = (slot + (store->slots[slot].hash != hash)) & mask;
+    return store->slots[slot].cell;
+}
+void store_fetch_ahead(const struct store *store, struct key key, uint32_t hashes[STORE_FETCH_STEPS - 1])
+{
     if (store->count == 0) return;
-    while (store->slots[slot].cell != NULL && store->slots[slot].hash != hash) slot = (slot + 1) & mask;
-    store_fetch(store->slots[slot].cell);
+    uint32_t hash = (uint32_t)key_hash(key, store->seed), mask = store->slots_count - 1;
+    const struct cell *next = likely_cell(store, hashes[1]);
+    __builtin_prefetch(&store->slots[hash & mask]);
+    __builtin_prefetch(&store->slots[(hash + 3) & mask]);   /* where probing may end */
+    store_fetch(likely_cell(store, hashes[0]));
+    hashes[1] = hashes[0];
+    hashes[0] = hash;
+    if (next == NULL || next->rows_count == 0) return;
+    store_fetch(cell_row(store, next, next->rows_count - 1));
+    if (store->form.is_row_apart) store_fetch(cell_row_bytes(store, next, 0));
 }
 static struct cell *add(struct store *store, struct key key, uint32_t hash)
 {
@@ -216,7 +223,7 @@ __attribute__((noinline)) static struct cell *make(struct store *store, struct k
 struct cell *store_make(struct store *store, struct key key)
 {
     struct cell *cell = store_find(store, key);
-    return cell != NULL ? cell : make(store, key);
+    return LIKELY(cell != NULL) ? cell : make(store, key);
 }
 /* As if there had never been a cell: so are the bytes that it writes. */
 static void begin_anew(struct store *store)
@@ -259,8 +266,9 @@ __attribute__((noinline)) static void rows_resize(struct store *store, struct ce
 __attribute__((noinline)) static void rows_make_room(struct store *store, struct cell *cell)
 {
     struct cell_rows *rows = cell_rows(store, cell);
-    uint32_t wanted = cell->rows_count + cell->rows_count / 2 + 2;            /* at most two rows are moved for each that comes */
-    if (wanted > rows->capacity || wanted < rows->capacity - rows->capacity / 4) {
+    uint32_t wanted = cell->rows_count + cell->rows_count / 2 + 2;
+    bool is_tight = cell->rows_count + cell->rows_count / 3 + 1 > rows->capacity;        /* else at most three rows are moved for each that comes */
+    if (is_tight || wanted < rows->capacity - rows->capacity / 4) {
         rows_resize(store, cell, wanted);
         return;
     }
@@ -311,7 +319,7 @@ void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_
 static bool is_current(const struct store *store, const struct store_entry *entry)
 {
     const struct cell *cell = store->cells[entry->at];
-    return cell != NULL && cell->ticket == entry->ticket;
+    return LIKELY(cell != NULL && cell->ticket == entry->ticket);
 }
 __attribute__((noinline)) static void row_make_room(struct store_timers *t)
 {
@@ -326,11 +334,11 @@ __attribute__((noinline)) static void row_make_room(struct store_timers *t)
 }
 static inline void timers_push(struct store_timers *t, struct store_entry entry)
 {
-    if (t->first < t->end && is_before(&entry, &t->row[t->end - 1])) {
+    if (UNLIKELY(t->first < t->end && is_before(&entry, &t->row[t->end - 1]))) {
         heap_push(&t->heap, entry);
         return;
     }
-    if (t->end == t->capacity) row_make_room(t);
+    if (UNLIKELY(t->end == t->capacity)) row_make_room(t);
     t->row[t->end++] = entry;
 }
 /* The first of both; NULL: there is none. */
@@ -358,7 +366,7 @@ __attribute__((noinline)) static void forget_old_timers(struct store *store)
 static void enqueue(struct store *store, struct cell *cell)
 {
     const struct store_timers *t = &store->timers;
-    if (t->end - t->first + t->heap.count > 2 * store->count + TIMERS_OLD_MIN) forget_old_timers(store);
+    if (UNLIKELY(t->end - t->first + t->heap.count > 2 * store->count + TIMERS_OLD_MIN)) forget_old_timers(store);
     store->tickets = (uint16_t)(store->tickets + 2);        /* odd: never NOT_QUEUED */
     cell->ticket = store->tickets;
     timers_push(&store->timers, (struct store_entry){ .first = cell->due_ms, .second = cell->born, .at = cell->at, .ticket = cell->ticket });
@@ -389,7 +397,7 @@ __attribute__((noinline)) static const struct store_entry *search_timer(struct s
 static inline const struct store_entry *next_timer(struct store *store)
 {
     const struct store_entry *first = timers_first(&store->timers);
-    return first == NULL || is_on_time(store, first) ? first : search_timer(store);
+    return LIKELY(first == NULL || is_on_time(store, first)) ? first : search_timer(store);
 }
 int64_t store_due_ms(struct store *store)
 {

@@ -80,9 +80,10 @@ void store_free(struct store *store);
 /* ---- cells: valid until they are removed, or another one is made ---- */
 struct cell *store_find(struct store *store, struct key key);                  /* NULL: there is none */
 struct cell *store_make(struct store *store, struct key key);                  /* or the one that is there; a new one is all zeros */
-/* For a key that will be looked for soon, in two steps with other work in between: its slot comes from memory, then its cell. */
-uint32_t store_fetch_slot(const struct store *store, struct key key);           /* returns what store_fetch_cell takes; any other number does no harm */
-void store_fetch_cell(const struct store *store, uint32_t hash);
+/* For keys that will be looked for soon, with other work in between: the slot of this one comes from memory, the cell of the one before, and the rows of
+ * the one before that. `hashes` remembers these; any numbers do no harm. */
+#define STORE_FETCH_STEPS 3u
+void store_fetch_ahead(const struct store *store, struct key key, uint32_t hashes[STORE_FETCH_STEPS - 1]);
 void store_remove(struct store *store, struct cell *cell);
 /* Forgets those that were used longest ago, while all together have more than bytes_max. */
 void store_keep_within(struct store *store);

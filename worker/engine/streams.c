@@ -32,7 +32,7 @@ static void hand_out(struct pipeline *p, struct pipeline_output *output, const s
     output->time_ms = event->time_ms;
     output->is_original = event->kind == EVENT_ORIGINAL;
     p->outputs++;
-    if (p->options.on_output != NULL) p->options.on_output(p->options.self, output);
+    if (LIKELY(p->options.on_output != NULL)) p->options.on_output(p->options.self, output);
 }
 
 void pipeline_output_fields(const struct pipeline_output *output, struct text_builder *out)
@@ -71,7 +71,7 @@ static bool drop(struct pipeline *p, const char *cause, uint32_t path)
 static bool check_size(struct pipeline *p, const struct event *event, struct bytes *payload)
 {
     struct work *work = &p->vm.work;
-    if (write_payload(p, event, payload) && payload->length <= work->output_bytes_left) {
+    if (LIKELY(write_payload(p, event, payload) && payload->length <= work->output_bytes_left)) {
         work->output_bytes_left -= payload->length;
         return true;
     }
@@ -303,7 +303,7 @@ __attribute__((noinline)) static void pass_on(struct pipeline *p, const struct p
         stream_begin(p, feed->stream);
         p->input = feed->input;
         if (!work_charge(work, WORK_STEPS_PER_DELIVERY)) continue;
-        if (input->code.count == 0 || stream_input_takes(p, feed->stream, input, event)) stream_run(p, feed->stream, input->enters, event);
+        if (LIKELY(input->code.count == 0) || stream_input_takes(p, feed->stream, input, event)) stream_run(p, feed->stream, input->enters, event);
         else if (p->options.on_reason != NULL) reason_of_branch(p, feed->stream, input, event);
     }
     work->floor = floor;
@@ -347,16 +347,16 @@ __attribute__((noinline)) static void settle_before(struct pipeline *p, struct s
 
 __attribute__((always_inline)) static inline bool stage_take(struct pipeline *p, struct stage *stage, const struct event *event)
 {
-    if (store_may_be_due(&stage->store, p->vm.now_ms)) settle_before(p, stage);
-    bool is_row = stage->op->kind == OPERATOR_LOOKUP && program_brings_rows(&p->program->streams[stage->stream], p->input);
+    if (UNLIKELY(store_may_be_due(&stage->store, p->vm.now_ms))) settle_before(p, stage);
+    bool is_row = UNLIKELY(stage->op->kind == OPERATOR_LOOKUP) && program_brings_rows(&p->program->streams[stage->stream], p->input);
     count(&stage->events_in, !is_row);                      /* of its table: they never go on */
     uint64_t events_out = stage->events_out;
     bool was_kept = p->is_kept;
     p->is_kept = false;
     bool is_passed = stage->class->take(p, stage, event);
-    if (p->options.on_reason != NULL && !is_passed) reason_of_stage(p, stage, events_out);
+    if (UNLIKELY(p->options.on_reason != NULL && !is_passed)) reason_of_stage(p, stage, events_out);
     p->is_kept |= was_kept;
-    if (stage->store.pool.held_bytes > stage->store.form.bytes_max) store_keep_within(&stage->store);
+    if (UNLIKELY(stage->store.pool.held_bytes > stage->store.form.bytes_max)) store_keep_within(&stage->store);
     if (is_passed) count(&stage->events_out, 1);
     return is_passed;
 }

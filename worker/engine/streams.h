@@ -59,9 +59,9 @@ struct event_time {           /* of a program whose sources have `time:` */
 };
 struct prefetch {           /* see prefetch.c */
     const struct store *store;                /* the largest; NULL: none is worth it */
-    uint32_t field;           /* of its key */
-    uint32_t hash;            /* of the key that was expected last */
-    struct scan_value *values;
+    struct text_builder name; /* of its key, as in JSON: "device": */
+    size_t name_at;           /* in the last message that had it */
+    uint32_t hashes[STORE_FETCH_STEPS - 1];
     struct bytes_buffer key;
 };
 struct arrival {              /* an event as it came, before it runs */
@@ -144,6 +144,7 @@ struct source {
     const struct program_from *from;
     uint32_t stream;
     uint32_t type;
+    uint32_t time_field;      /* of the message, if `time:` is just that; else PROGRAM_NONE */
     uint64_t id;              /* equal in two programs: it asks for the same */
     uint32_t route;           /* by which its messages come */
     uint32_t broker;          /* the first of the routes from there */
@@ -234,7 +235,7 @@ void stream_change(struct pipeline *p, uint32_t stream);
 /* From now on `stream` runs, at its own cost. */
 static inline void stream_begin(struct pipeline *p, uint32_t stream)
 {
-    if (p->vm.work.steps_left != p->vm.work.steps_untouched) stream_change(p, stream);
+    if (UNLIKELY(p->vm.work.steps_left != p->vm.work.steps_untouched)) stream_change(p, stream);
     p->vm.work.stream = stream;
     p->key.length = 0;
 }
@@ -244,7 +245,7 @@ static inline void turn_end(struct pipeline *p)
     p->counters.errors_eval = p->vm.work.faults;
     p->vm.work.stream = WORK_NOBODY;
     p->vm.event = NULL;
-    if (p->vm.work.bytes_used > WORK_KEPT_BYTES) work_batch_end(&p->vm.work);
+    if (UNLIKELY(p->vm.work.bytes_used > WORK_KEPT_BYTES)) work_batch_end(&p->vm.work);
 }
 #define PIPELINE_CACHE_STEP 4u           /* values are forgotten so many at a time */
 /* Of whatever becomes pipeline.cache. */
@@ -279,7 +280,7 @@ void event_time_close(struct pipeline *p);
 uint32_t event_time_drop_unwanted(struct pipeline *p);
 void event_time_read_waiting(struct pipeline *p, const struct cell *cell);     /* its fields into p->values */
 /* Another replica takes the event that was read last: the clock is that of the program. */
-void event_time_see(struct pipeline *p, const struct program_from *from);
+void event_time_see(struct pipeline *p, const struct source *source);
 /* True: the event that was read last has to run now, the clock shows its time. Else it waits, is late, or has no good time. */
 MUST_CHECK bool event_time_take(struct pipeline *p, struct source *source, const struct arrival *arrival, struct pipeline_result *result);
 

@@ -7,7 +7,7 @@
 
 /* ---- the clock ---- */
 /* What begins with the clock is due before everything else. */
-static bool has_to_begin(const struct stage *stage) { return stage->class->begin != NULL && stage->store.count == 0; }
+static bool has_to_begin(const struct stage *stage) { return UNLIKELY(stage->class->begin != NULL) && stage->store.count == 0; }
 
 /* Of all that is due first the one in the first stream and operator. */
 static struct stage *next_due(const struct pipeline *p, int64_t *due_ms)

@@ -57,17 +57,27 @@ struct value_member {
 };
 
 /* ---- making ---- */
+/* Of one that was just written, in two words: a processor waits long if they are read as one vector. */
+static inline struct value value_copy(const struct value *from)
+{
+    struct value v;
+    uint64_t first;
+    memcpy(&first, from, sizeof first);
+    memcpy(&v, &first, sizeof first);
+    v.integer = from->integer;
+    return v;
+}
 static inline struct value value_null(void) { return (struct value){ .kind = VALUE_NULL }; }
 static inline struct value value_bool(bool b) { return (struct value){ .kind = VALUE_BOOL, .boolean = b }; }
 static inline struct value value_int(int64_t i) { return (struct value){ .kind = VALUE_INT, .integer = i }; }
 static inline struct value value_duration(int64_t ms) { return (struct value){ .kind = VALUE_DURATION, .integer = ms }; }
 static inline struct value value_float(double f)            /* not finite: null */
 {
-    return isfinite(f) ? (struct value){ .kind = VALUE_FLOAT, .number = f } : value_null();
+    return LIKELY(isfinite(f)) ? (struct value){ .kind = VALUE_FLOAT, .number = f } : value_null();
 }
 static inline struct value value_timestamp(int64_t ms)      /* beyond the years 1 to 9999: null */
 {
-    return ms < CLOCK_MS_MIN || ms > CLOCK_MS_MAX ? value_null() : (struct value){ .kind = VALUE_TIMESTAMP, .integer = ms };
+    return UNLIKELY(ms < CLOCK_MS_MIN || ms > CLOCK_MS_MAX) ? value_null() : (struct value){ .kind = VALUE_TIMESTAMP, .integer = ms };
 }
 static inline struct value value_of_parsed(struct number number)             /* beyond the largest float: null */
 {

@@ -38,7 +38,7 @@ struct value vm_evaluate(struct vm *vm, const struct program_code *code);
 static inline struct value vm_read(struct vm *vm, const struct program_code *code, uint32_t path)
 {
     if (path == PROGRAM_NONE) return vm_evaluate(vm, code);
-    return work_is_spent(&vm->work) ? value_null() : event_path(&vm->work, vm->event, vm->program, path);
+    return UNLIKELY(work_is_spent(&vm->work)) ? value_null() : event_path(&vm->work, vm->event, vm->program, path);
 }
 /* A copy that lives as long as the machine: globals. */
 struct value vm_keep(struct vm *vm, struct value v);

@@ -56,7 +56,7 @@ static int64_t common_divisor(int64_t a, int64_t b)
     }
     return a;
 }
-static bool has_group(const struct window *w) { return w->program->group.code.count > 0; }
+static bool has_group(const struct window *w) { return UNLIKELY(w->program->group.code.count > 0); }
 
 static void window_form(struct window *w, struct store_form *form)
 {
@@ -149,7 +149,7 @@ static bool load_values(struct pipeline *p, const struct stage *stage, struct ce
 {
     const struct window *w = stage->own;
     *out = (struct aggregate_rows){ 0 };
-    if (w->kept == 0) return true;
+    if (LIKELY(w->kept == 0)) return true;
     const struct window_head *head = head_of(stage, cell);
     uint32_t count;
     const struct value *values = held_items(&cell->head[w->values_at], &p->vm.work, &count);
@@ -163,7 +163,7 @@ static bool load_values(struct pipeline *p, const struct stage *stage, struct ce
 static int64_t pane_end(const struct stage *stage, struct cell *window)
 {
     const struct window *w = stage->own;
-    if (w->program->kind == PROGRAM_WINDOW_TIME) return window->due_ms;
+    if (LIKELY(w->program->kind == PROGRAM_WINDOW_TIME)) return window->due_ms;
     int64_t before = head_of(stage, window)->seen - 1;
     return before - before % w->step + w->step;
 }
@@ -177,14 +177,17 @@ static void panes_to_front(struct pipeline *p, struct stage *stage, struct cell 
     head_of(stage, cell)->front = cell->rows_count;
     head_of(stage, cell)->back = 0;
 }
+static bool has_open_pane(const struct stage *stage, struct cell *cell)
+{
+    return cell->rows_count > head_of(stage, cell)->front + head_of(stage, cell)->back;
+}
 /* The last pane is complete: the head has it, too. */
 static void end_pane(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
     const struct window *w = stage->own;
-    struct window_head *head = head_of(stage, cell);
-    if (cell->rows_count == head->front + head->back) return;
+    if (!has_open_pane(stage, cell)) return;
     aggregates_merge(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work, pane(stage, cell, cell->rows_count - 1));
-    head->back++;
+    head_of(stage, cell)->back++;
 }
 static uint64_t events_in_panes(const struct stage *stage, struct cell *cell)
 {
@@ -208,13 +211,13 @@ static void slide_to(struct pipeline *p, struct stage *stage, struct cell *cell,
         head_of(stage, cell)->front--;
         cell_shift(&stage->store, cell, 1);
     }
-    uint64_t events = events_in_panes(stage, cell);
-    if (w->kept > 0 && head_of(stage, cell)->kept > events) forget_values(p, stage, cell, head_of(stage, cell)->kept - (uint32_t)events);
+    uint64_t events = w->kept == 0 ? 0 : events_in_panes(stage, cell);
+    if (head_of(stage, cell)->kept > events) forget_values(p, stage, cell, head_of(stage, cell)->kept - (uint32_t)events);
 }
 static struct held *make_pane(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
 {
     const struct window *w = stage->own;
-    bool is_new = cell->rows_count == 0 || end_of(stage, last_row(stage, cell))->at != end;
+    bool is_new = !has_open_pane(stage, cell) || end_of(stage, last_row(stage, cell))->at != end;
     if (is_new) {
         bool slides_soon = w->program->kind == PROGRAM_WINDOW_TIME && w->kept == 0;        /* with the next result; values have a limit */
         if (slides_soon) end_pane(p, stage, cell);
@@ -341,7 +344,7 @@ static void window_due(struct pipeline *p, struct stage *stage, struct cell *cel
 {
     const struct window *w = stage->own;
     const struct program_window *program = w->program;
-    bool is_kept = program->keep > 0 && due_ms - head_of(stage, cell)->last_ms <= program->keep;
+    bool is_kept = UNLIKELY(program->keep > 0) && due_ms - head_of(stage, cell)->last_ms <= program->keep;
     if (w->is_sliding && !has_group(w)) slide_to(p, stage, cell, due_ms);
     if (is_kept || !is_empty(stage, cell)) pass_all(p, stage, cell, due_ms, false);
     bool goes_on = is_kept || (w->is_sliding && !is_empty(stage, cell));

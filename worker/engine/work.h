@@ -77,7 +77,7 @@ static inline void work_fault(struct work *work, const char *cause)         /* a
 /* False, and nothing is left, if that is more than there is. */
 static inline bool work_charge(struct work *work, uint64_t steps)
 {
-    if (steps < work->steps_left) {
+    if (LIKELY(steps < work->steps_left)) {
         work->steps_left -= steps;
         return true;
     }
@@ -106,7 +106,7 @@ void *work_alloc(struct work *work, size_t size_bytes);
 /* The same without steps, for events: they are built after the steps are spent, too. */
 static inline void *work_alloc_structure(struct work *work, size_t size_bytes)
 {
-    if (work->bytes_used + size_bytes > WORK_BYTES_MAX) {
+    if (UNLIKELY(work->bytes_used + size_bytes > WORK_BYTES_MAX)) {
         work_fault(work, "it takes too much memory");
         return NULL;
     }
@@ -122,7 +122,7 @@ void work_rewind(struct work *work, struct work_mark mark);
 /* The same if that is much: between the things of a turn that may have any number of them. */
 static inline void work_tidy(struct work *work, struct work_mark mark)
 {
-    if (work->bytes_used - mark.bytes_used > WORK_KEPT_BYTES) work_rewind(work, mark);
+    if (UNLIKELY(work->bytes_used - mark.bytes_used > WORK_KEPT_BYTES)) work_rewind(work, mark);
 }
 /* What is done between suspend and resume costs nothing: writing an output must not change what the program computes. */
 static inline uint64_t work_suspend(struct work *work)

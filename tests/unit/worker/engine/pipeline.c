@@ -5,6 +5,7 @@
 
 #include "common/base/err.h"
 #include "common/base/limits.h"
+#include "common/base/mem.h"
 #include "common/vpl/program.h"
 #include "tests/unit/test.h"
 
@@ -795,7 +796,15 @@ TEST(of_more_than_a_million_keys_in_one_second_the_oldest_go_and_are_counted)
         (void)give(&rig, 0, "in", payload);
     }
     CHECK(pipeline_wants_prefetch(rig.pipeline));
-    pipeline_prefetch(rig.pipeline, bytes_of(payload, strlen(payload)));       /* and it does not count */
+    static const char *const coming[] = { "{\"k\":7}", "{\"k\": 1234567890123456789012345}", "{\"x\":1,\"k\":\"press\"}",
+                                          "\"k\":\xff\xff\xff\xff\xff\xff\xff\xff" };
+    for (size_t i = 0; i < ARRAY_COUNT(coming); i++) {      /* any bytes, cut anywhere; and they do not count */
+        for (size_t length = strlen(coming[i]); length > 0; length--) {
+            char *cut = memcpy(mem_alloc(length), coming[i], length);
+            pipeline_prefetch(rig.pipeline, bytes_of(cut, length));
+            free(cut);
+        }
+    }
     CHECK_INT((int64_t)pipeline_measure(rig.pipeline), 10);
     CHECK_INT((int64_t)pipeline_operator(rig.pipeline, 1).partitions, LIMIT_PARTITIONS_MAX);
     pipeline_advance(rig.pipeline, 2000);
