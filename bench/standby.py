@@ -203,9 +203,11 @@ def crowd(sizes):
     return quantiles(f"{name}.results_after_ms", found, "ms", p99=100) + quantiles(f"{name}.in_sync_after_ms", in_sync, "ms") + [row(f"{name}.states_lost", lost, "", count, 0)]
 
 
-def run(quick):
-    rows = []
-    for part in (faults, costs, copies, crowd):
-        print(f"  {part.__name__}", flush=True)
-        rows += part(QUICK if quick else FULL)
+def run(quick, only=None):
+    rows, parts = [], {part.__name__: part for part in (faults, costs, copies, crowd)}
+    if unknown := set(only or ()) - set(parts):
+        raise SystemExit(f"standby has no part {', '.join(sorted(unknown))}: it has {', '.join(parts)}")
+    for name in only or parts:
+        print(f"  {name}", flush=True)
+        rows += parts[name](QUICK if quick else FULL)
     return rows
