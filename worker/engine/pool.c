@@ -37,11 +37,17 @@ size_t pool_room(size_t size_bytes)
 }
 
 /* A heap grows at its end when it is full: what it leaves behind can be one huge page. With small ones, each event of a large state waits until its
- * page is looked up. */
+ * page is looked up, and a copy of the process holds everything up while it copies their addresses. */
 static void note_page(struct pool *pool, uintptr_t page)
 {
     if (page == pool->last_page + 1 && pool->used_bytes > LARGE_BYTES_MIN) mem_make_huge_page(pool->last_page);
     if (page > pool->last_page || page + HEAP_PAGES <= pool->last_page) pool->last_page = page;
+}
+__attribute__((noinline)) static void *new_piece(struct pool *pool, size_t size_bytes)
+{
+    void *piece = mem_alloc(size_bytes);
+    note_page(pool, (uintptr_t)piece / MEM_HUGE_PAGE_BYTES);
+    return piece;
 }
 __attribute__((noinline)) static void *ask_system(struct pool *pool, size_t index)
 {
@@ -49,9 +55,7 @@ __attribute__((noinline)) static void *ask_system(struct pool *pool, size_t inde
     pool->given[index] -= again > 0;
     if (pool->spare_bytes < SPARE_TIMES_MAX * pool->most_bytes) pool->spare_bytes += again;
     pool->least_free_bytes -= size_bytes < pool->least_free_bytes ? size_bytes : pool->least_free_bytes;      /* as if one of those had fitted */
-    void *piece = mem_alloc(size_bytes);
-    note_page(pool, (uintptr_t)piece / MEM_HUGE_PAGE_BYTES);
-    return piece;
+    return new_piece(pool, size_bytes);
 }
 void *pool_alloc(struct pool *pool, size_t size_bytes)
 {
@@ -59,7 +63,7 @@ void *pool_alloc(struct pool *pool, size_t size_bytes)
     void **first = index < POOL_SIZES ? &pool->free[index] : NULL;
     pool->used_bytes += size;
     if (pool->used_bytes > pool->most_bytes) pool->most_bytes = pool->used_bytes;
-    if (first == NULL) return mem_alloc(size);
+    if (first == NULL) return new_piece(pool, size);
     if (*first == NULL) return ask_system(pool, index);
     void *piece = *first;
     *first = *(void **)piece;
