@@ -233,6 +233,7 @@ struct told {
     uint64_t epoch;
     uint64_t standby;                  /* epoch of the one that follows it; 0: none */
     bool is_held, is_draining, is_followed;
+    uint64_t index;                    /* desired_index of the worker when it was last found among what that is to run */
 };
 
 static void note(struct map *notes, const char *pipeline_id, struct told told)
@@ -242,11 +243,10 @@ static void note(struct map *notes, const char *pipeline_id, struct told told)
     free(map_put_cstr(notes, pipeline_id, kept));
 }
 
-static bool is_noted(const struct map *notes, const char *pipeline_id, struct told told)
+static bool is_same(const struct told *a, const struct told *b)
 {
-    const struct told *kept = map_get_cstr(notes, pipeline_id);
-    return kept != NULL && kept->epoch == told.epoch && kept->standby == told.standby && kept->is_held == told.is_held &&
-           kept->is_draining == told.is_draining && kept->is_followed == told.is_followed;
+    return a->epoch == b->epoch && a->standby == b->standby && a->is_held == b->is_held && a->is_draining == b->is_draining &&
+           a->is_followed == b->is_followed;
 }
 
 static void forget_notes(struct map *notes)
@@ -268,7 +268,7 @@ static void send_everything(struct push *push, const struct control *control, co
     for (uint32_t i = 0; i < desired.assignments_count; i++) {
         const struct run_assignment *sent = &desired.assignments[i];
         note(&push->sent, sent->pipeline_id, (struct told){ sent->epoch, sent->standby.epoch, sent->is_held, sent->is_draining,
-                                                                    sent->origin.is_followed });
+                                                                    sent->origin.is_followed, worker->desired_index });
     }
     ws_desired_send(&desired, sink);
     forget_notes(&before);
@@ -280,7 +280,6 @@ struct difference {
     const struct control *control;
     const struct worker *worker;
     const struct ws_desired_sink *sink;
-    struct map wanted;                 /* as push.sent */
 };
 
 static void send_frame(const struct difference *difference, const struct ws_frame *frame)
@@ -297,9 +296,13 @@ static void assign_if_new(void *arg, const struct instance *instance, uint64_t e
     struct difference *difference = arg;
     uint64_t standby = epoch == instance->current.epoch ? instance->standby.epoch : 0;
     struct told told = { epoch, standby, is_held(instance, epoch), instance_program_at(instance, epoch).is_draining,
-                         has_other_standby(instance, epoch) };
-    note(&difference->wanted, instance->pipeline_id, told);
-    if (is_noted(&difference->push->sent, instance->pipeline_id, told)) return;
+                         has_other_standby(instance, epoch), difference->worker->desired_index };
+    struct told *kept = map_get_cstr(&difference->push->sent, instance->pipeline_id);
+    if (kept != NULL && is_same(kept, &told)) {
+        kept->index = told.index;
+        return;
+    }
+    note(&difference->push->sent, instance->pipeline_id, told);
     OWNED(arena) arena = { 0 };
     struct ws_frame frame = { .kind = WS_FRAME_ASSIGN };
     frame.assign.index = difference->worker->desired_index;
@@ -310,12 +313,14 @@ static void assign_if_new(void *arg, const struct instance *instance, uint64_t e
 static void revoke_what_is_gone(struct difference *difference)
 {
     MAP_EACH(entry, &difference->push->sent) {
-        if (map_get(&difference->wanted, text_slice(entry->key, entry->key_length)) != NULL) continue;
+        const struct told *told = entry->value;
+        if (told->index == difference->worker->desired_index) continue;
         struct ws_frame frame = { .kind = WS_FRAME_REVOKE };
         frame.revoke = (struct ws_revoke){ .index = difference->worker->desired_index, .pipeline_id = entry->key,
-                                           .epoch = ((const struct told *)entry->value)->epoch,
+                                           .epoch = told->epoch,
                                            .is_undeployed = control_instance(difference->control, entry->key) == NULL };
         send_frame(difference, &frame);
+        free(map_remove_cstr(&difference->push->sent, entry->key));
     }
 }
 
@@ -324,8 +329,6 @@ static void send_difference(struct push *push, const struct control *control, co
     struct difference difference = { .push = push, .control = control, .worker = worker, .sink = sink };
     control_desired(control, worker, assign_if_new, &difference);
     revoke_what_is_gone(&difference);
-    forget_notes(&push->sent);
-    push->sent = difference.wanted;
 }
 
 void push_step(struct push *push, const struct control *control, const struct worker *worker, const struct ws_desired_sink *sink)
