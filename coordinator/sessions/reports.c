@@ -11,6 +11,7 @@
 #define REPORT_RETRY_FAILED_MS 100u      /* not at once: whoever leads next may not be there yet */
 #define REPORT_LOOK_MS 100u
 #define CAUSES_EVERY_MS 1000u            /* other causes of what waits already go out together, so often */
+#define CROWD 64u                        /* pipelines that come to one worker: that they run goes out together, each REPORT_LOOK_MS */
 #define REPORT_KEPT_MS 30000u            /* for an instance or epoch that is not known here yet */
 
 struct pending {
@@ -172,11 +173,19 @@ static bool is_open(const struct instance *instance, const struct worker *worker
     return says_something && seq != NULL && *seq < pending->seq && !worker_is_lost(worker);
 }
 
-/* The cause of an outage may change with every attempt of every pipeline. That it is one is told at once, the rest is not urgent. */
+static bool has_come_in_this(const struct pending *pending, uint64_t period_ms, uint64_t now_ms)
+{
+    return now_ms / period_ms == pending->since_ms / period_ms;
+}
+
+/* The cause of an outage may change with every attempt of every pipeline. That it is one is told at once, the rest is not urgent.
+ * Neither is it that one of a crowd runs: no result waits for that, and each entry costs every coordinator a look at all of them. */
 static bool is_due(const struct instance *instance, const struct pending *pending, uint64_t now_ms)
 {
     bool only_retells = pending->state == RUN_STARTING && instance->target.worker == NULL && instance->current.waiting.error != NULL;
-    bool may_wait = only_retells && now_ms / CAUSES_EVERY_MS == pending->since_ms / CAUSES_EVERY_MS;
+    bool is_of_crowd = pending->state == RUN_RUNNING && pending->epoch == instance->target.epoch && instance->target.worker != NULL &&
+                       instance->target.worker->incoming_count >= CROWD;
+    bool may_wait = (only_retells && has_come_in_this(pending, CAUSES_EVERY_MS, now_ms)) || (is_of_crowd && has_come_in_this(pending, REPORT_LOOK_MS, now_ms));
     return !may_wait && now_ms >= pending->send_at_ms;
 }
 

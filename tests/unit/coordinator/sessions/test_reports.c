@@ -142,6 +142,55 @@ TEST(a_mass_of_reports_is_few_commands)
     desk_close(&desk);
 }
 
+/* A group of w-1 is to run on w-2. Returns its pipeline. */
+static const char *group_fails_over(struct desk *desk, const char *group)
+{
+    const struct instance *instance = group_instance(control_group(desk->state.control, group), "p");
+    struct command *c = command_new(COMMAND_ASSIGNED, 1000, 1);
+    struct command_move *move = command_items(c, 1, sizeof *move);
+    *move = (struct command_move){ .pipeline_id = command_text(c, text_of(instance->pipeline_id)), .worker_id = command_text(c, TEXT("w-2")),
+                                   .after_epoch = 1, .reason = MOVE_FAILOVER };
+    c->assigned.moves.items = move;
+    c->assigned.moves.count = 1;
+    state_apply(&desk->state, c);
+    return instance->pipeline_id;
+}
+
+static void says(struct desk *desk, const char *pipeline_id, enum run_state state)
+{
+    struct run_report report = { .pipeline_id = pipeline_id, .epoch = 2, .state = state };
+    reports_take(desk->reports, "w-2", control_worker(desk->state.control, "w-2")->session, &report, desk->now_ms);
+    wake(desk);
+}
+
+TEST(that_a_crowd_runs_goes_out_together_and_a_failure_at_once)
+{
+    struct desk desk;
+    const char *ids[70];
+    char names[70][4];
+    desk_open(&desk);
+    for (unsigned i = 0; i < 70; i++) {
+        (void)snprintf(names[i], sizeof names[i], "g%u", i);
+        state_deploy(&desk.state, names[i]);
+    }
+    state_join(&desk.state, "w-2", 1);
+    for (unsigned i = 0; i < 70; i++) ids[i] = group_fails_over(&desk, names[i]);
+    for (unsigned i = 0; i < 10; i++) says(&desk, ids[i], RUN_RUNNING);
+    CHECK_INT(desk.count, 0);
+    says(&desk, ids[10], RUN_FAILED);
+    CHECK_INT(desk.count, 1);
+    CHECK_INT(reported(&desk, 0), 1);
+    commit(&desk, 0);
+    desk.now_ms += 100;
+    wake(&desk);
+    CHECK_INT(desk.count, 2);
+    CHECK_INT(reported(&desk, 1), 10);
+    commit(&desk, 1);
+    says(&desk, ids[11], RUN_RUNNING);         /* the rest is no crowd */
+    CHECK_INT(desk.count, 3);
+    desk_close(&desk);
+}
+
 TEST(a_command_without_an_answer_is_sent_again_and_holds_nothing_up)
 {
     struct desk desk;
