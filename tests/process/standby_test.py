@@ -44,6 +44,9 @@ def test_whoever_dies_nothing_is_forgotten(qos):
         wanted = finish(source, results)
         assert source.sent > LONG and differences(results.results if qos == 2 else once(results.results), wanted) == []
         assert cluster.events_of("state_lost") == [] and states(cluster, "states_lost") == {"p": 0}
+        for worker in cluster.workers:   # news of its state or of its standby are no change of state
+            said = [line.split(" pipeline_state ")[1] for line in worker.process.lines if " pipeline_state " in line]
+            assert [line for line, before in zip(said[1:], said) if line == before] == []
 
 
 def begin_move_past_standby(cluster):

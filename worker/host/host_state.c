@@ -23,22 +23,27 @@ static bool can_remember(const struct entry *entry)
     const struct instance *instance = entry->instance;
     return instance != NULL && instance->epoch == entry->epoch && pipeline_can_remember(instance->pipeline);
 }
+static void log_state(const struct entry *entry)
+{
+    log_event_at(entry->state == RUN_FAILED ? LOG_ERROR : LOG_INFO, EVENT_PIPELINE_STATE, "pipeline=%s%s%s id=%s epoch=%" PRIu64 " state=%s error=%s",
+                 entry->group, entry->group[0] == '\0' ? "" : "/", entry->name, entry->pipeline_id, entry->epoch, run_state_name(entry->state),
+                 log_quote(entry->error));
+}
 void entry_set_state(struct entry *entry, enum run_state state, const char *error, const char *connector, bool needs_confirm)
 {
     struct host *host = entry->host;
     bool is_asking = needs_confirm && !entry->needs_confirm, is_former_running = entry->reaching != NULL && entry->instance != NULL;
     uint64_t sessions_lost = entry_sessions_lost(entry);
     entry->needs_confirm = needs_confirm;
-    bool is_known = entry->state == state && is_same_text(entry->error, error) && entry->sessions_lost == sessions_lost &&
-                    entry->is_former_running == is_former_running;
+    bool is_said = entry->state == state && is_same_text(entry->error, error);
+    bool is_known = is_said && entry->sessions_lost == sessions_lost && entry->is_former_running == is_former_running;
     if (is_known && !is_asking && !entry->has_news) return;
     entry->has_news = false;
     entry->state = state;
     entry->sessions_lost = sessions_lost;
     entry->is_former_running = is_former_running;
     mem_replace(&entry->error, error);
-    log_event_at(state == RUN_FAILED ? LOG_ERROR : LOG_INFO, EVENT_PIPELINE_STATE, "pipeline=%s%s%s id=%s epoch=%" PRIu64 " state=%s error=%s", entry->group,
-              entry->group[0] == '\0' ? "" : "/", entry->name, entry->pipeline_id, entry->epoch, run_state_name(state), log_quote(error));
+    if (!is_said) log_state(entry);
     if (host->is_closing || host->events.on_state == NULL) return;
     struct run_report report = { .pipeline_id = entry->pipeline_id, .epoch = entry->epoch, .state = state, .error = entry->error, .connector = connector,
                                  .sessions_lost = sessions_lost, .can_remember = can_remember(entry), .has_state = entry->has_state,
