@@ -19,6 +19,7 @@ struct whole_broker;
 struct whole_counts {
     uint64_t inputs, acknowledged, results;
     uint64_t inputs_repeated, results_repeated;          /* by the broker; to it, before they were passed on */
+    uint64_t releases_in_vain;           /* of what the broker does not hold */
     uint64_t fences, stale;              /* set; found by a standby */
 };
 enum whole_marks { WHOLE_KEEPS_MARKS, WHOLE_REFUSES_MARKS, WHOLE_FINDS_ANY_MARK, WHOLE_FINDS_NO_MARK, WHOLE_HANGS_UP_ON_MARKS, WHOLE_MARKS };
@@ -36,5 +37,6 @@ void whole_broker_set_marks(struct whole_broker *broker, enum whole_marks marks)
 bool whole_broker_keeps_marks(const struct whole_broker *broker);
 void whole_broker_lose_answers(struct whole_broker *broker, uint32_t count);         /* to the next looks for a fence: it hangs up instead */
 void whole_broker_set_load(struct whole_broker *broker, bool is_on);
+void whole_broker_add_input(struct whole_broker *broker);
 void whole_broker_hang_up(struct whole_broker *broker);              /* on the pipeline, without a word */
 struct whole_counts whole_broker_counts(const struct whole_broker *broker);

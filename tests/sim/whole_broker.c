@@ -206,6 +206,7 @@ static void on_pubrel(struct whole_broker *b, uint16_t id)
 {
     struct result *result = find_result(b, id);
     send_ack(b->holder, MQTT_PUBCOMP, id);
+    b->counts.releases_in_vain += result == NULL;
     if (result == NULL) return;
     pass_on(b, bytes_buffer_view(&result->payload));
     result->id = 0;
@@ -319,6 +320,10 @@ void whole_broker_lose_answers(struct whole_broker *b, uint32_t count)
 void whole_broker_set_load(struct whole_broker *b, bool is_on)
 {
     b->has_load = is_on;
+}
+void whole_broker_add_input(struct whole_broker *b)
+{
+    b->counts.inputs++;
 }
 void whole_broker_hang_up(struct whole_broker *b)
 {

@@ -6,6 +6,7 @@
 #include "tests/sim/sim_wire.h"
 #include "tests/sim/whole.h"
 #include "tests/unit/test.h"
+#include "worker/mqtt/once.h"
 
 #define FAULTS 8
 #define PROGRAM "connector mq = mqtt(host: \\\"" WHOLE_BROKER "\\\", port: 1883)\\n"                                                       \
@@ -194,4 +195,56 @@ TEST(whatever_fails_each_result_comes_once_and_is_right)
     printf("%" PRIu64 " fences, %" PRIu64 " stale standbys\n", sum.fences, sum.stale);
     CHECK(count == 1 || (sum.inputs_repeated > 0 && sum.results_repeated > 0));
     CHECK(count < 30 || sum.stale > 0);                  /* one seed in three has one */
+}
+
+static uint64_t releases_after_death(struct cluster *cluster)
+{
+    uint64_t before = whole_broker_counts(broker_of(cluster)).releases_in_vain;
+    char owner[4];
+    (void)snprintf(owner, sizeof owner, "%s", pipeline_of(cluster)->current.worker->id);
+    sim_kill(cluster->sim, owner);
+    sim_run_ms(cluster->sim, 1000);
+    cluster_repair(cluster);
+    INVARIANT(settles(cluster));
+    return whole_broker_counts(broker_of(cluster)).releases_in_vain - before;
+}
+/* Else a thousand pipelines of a dead worker would keep their broker busy with 64,000 packets. */
+TEST(a_standby_releases_only_what_its_predecessor_may_have_left)
+{
+    struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = WHOLE_WORKERS + 1, .seed = 1, .model = &whole_model });
+    INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
+    sim_run_ms(cluster->sim, 2000);
+    update(cluster, "");
+    CHECK(settles(cluster));
+    whole_broker_set_load(broker_of(cluster), false);
+    CHECK(sim_run_until(cluster->sim, is_done, cluster, 90000) && settles(cluster));
+    whole_broker_add_input(broker_of(cluster));
+    CHECK(sim_run_until(cluster->sim, is_done, cluster, 90000) && settles(cluster));
+    CHECK_INT(releases_after_death(cluster), 1);         /* the last result: nothing was told after it */
+    CHECK_INT(releases_after_death(cluster), 0);         /* a new standby is told without a result */
+    whole_broker_hang_up(broker_of(cluster));            /* it may have gone back in time */
+    sim_run_ms(cluster->sim, 1000);
+    CHECK(settles(cluster));
+    CHECK_INT(releases_after_death(cluster), 2 * ONCE_SLOTS);
+    whole_broker_add_input(broker_of(cluster));
+    CHECK(sim_run_until(cluster->sim, is_done, cluster, 90000));
+    cluster_free(cluster);
+}
+
+/* Its last releases are written and never arrive, while answers to later results still do. */
+TEST(a_release_that_the_broker_has_not_answered_is_repeated_by_the_standby)
+{
+    struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = WHOLE_WORKERS + 1, .seed = 1, .model = &whole_model });
+    INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
+    sim_run_ms(cluster->sim, 2000);
+    update(cluster, "");
+    CHECK(settles(cluster));
+    for (uint32_t i = 0; i < TEST_MANY(40, 10); i++) {
+        sim_cut_one_way(cluster->sim, pipeline_of(cluster)->current.worker->id, WHOLE_BROKER);
+        sim_run_ms(cluster->sim, 20);
+        (void)releases_after_death(cluster);
+    }
+    whole_broker_set_load(broker_of(cluster), false);
+    CHECK(sim_run_until(cluster->sim, is_done, cluster, 90000));
+    cluster_free(cluster);
 }

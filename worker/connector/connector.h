@@ -181,6 +181,9 @@ struct connection {                      /* first member of what a class opens *
     struct connection_options options;
     const struct outbox *outbox;         /* the class's: what is not settled. NULL: publications are settled at once */
     uint64_t settled;                    /* at on_settled: publications that are done, with all that were made before them */
+    /* The broker session holds no publication that waits for its release but those with this number or a higher one, and gets no others by this
+     * connection. 0: not known. Kept by the class; before the first connect its owner may set what the connection of a predecessor said. */
+    uint64_t unreleased_from;
     uint32_t tells_ahead;                /* set by its owner: messages that are there already may be told to on_coming so many early. 0: none is */
     uint8_t qos_max;                     /* at on_subscribed: the highest that the broker grants */
     bool is_muted;                       /* set by its owner: no publication is written or released, until that is taken back and `resume` is called */

@@ -10,6 +10,7 @@
 struct kept {                            /* outputs by one lane, the oldest first, as in instance.owed */
     struct bytes_buffer outputs;
     size_t from;
+    uint64_t unreleased_from;            /* as told last */
 };
 struct following {
     struct bytes_buffer in;              /* begin of a record */
@@ -57,13 +58,21 @@ struct bytes following_kept(const struct instance *instance, uint32_t lane)
     const struct kept *kept = &instance->following->kept[lane];
     return bytes_of(kept->outputs.data + kept->from, kept->outputs.length - kept->from);
 }
-static void take_settled(const struct instance *instance, uint32_t lane, uint64_t number)
+/* Not of a journal, which may be old. And only the look for a fence shows that the other one has not gone on alone. */
+uint64_t following_unreleased_from(const struct instance *instance, uint32_t lane)
 {
-    struct kept *kept = &instance->following->kept[lane];
-    struct bytes rest = following_kept(instance, lane);
+    const struct following *following = instance->following;
+    bool is_newest = following != NULL && following->has_journal && following_lack(instance) == NULL && fence_is_unread(&instance->fence);
+    return is_newest ? following->kept[lane].unreleased_from : 0;
+}
+static void take_settled(const struct instance *instance, const struct input_record *record)
+{
+    struct kept *kept = &instance->following->kept[record->lane];
+    struct bytes rest = following_kept(instance, record->lane), payload = record->payload;
+    if (!bytes_take(&payload, &kept->unreleased_from, sizeof kept->unreleased_from)) kept->unreleased_from = 0;
     struct text connector;
     struct connection_publication publication;
-    for (struct bytes next = rest; owed_read(&next, &connector, &publication) && publication.number <= number;) rest = next;
+    for (struct bytes next = rest; owed_read(&next, &connector, &publication) && publication.number <= record->number;) rest = next;
     kept->from = kept->outputs.length - rest.length;
     if (kept->from * 2 < kept->outputs.length) return;
     bytes_buffer_consume(&kept->outputs, kept->from);
@@ -111,7 +120,7 @@ static int take_record(struct instance *instance, const struct input_record *rec
     if (has_lane && record->lane >= instance->lanes_count) return ERR_PROTOCOL;
     struct lane *lane = has_lane ? &instance->lanes[record->lane] : NULL;
     switch (record->kind) {
-    case INPUT_SETTLED: take_settled(instance, record->lane, record->number); return 0;
+    case INPUT_SETTLED: take_settled(instance, record); return 0;
     case INPUT_KNOWN: recent_forget(&lane->recent, record->number); return 0;
     case INPUT_ASK: return 0;
     case INPUT_FENCE: return fence_take_unread(&instance->fence, record->number) ? 0 : ERR_PROTOCOL;

@@ -21,6 +21,7 @@ bool following_is_in_record(const struct instance *instance);                   
 const char *following_lack(const struct instance *instance);
 void following_keep_output(const struct lane *lane, const struct connection_publication *publication);
 struct bytes following_kept(const struct instance *instance, uint32_t lane);     /* outputs, for owed_read */
+uint64_t following_unreleased_from(const struct instance *instance, uint32_t lane);      /* see struct connection; 0 also if it does not follow */
 /* It takes over, and its connections are open: what it has kept is published. */
 void instance_stop_following(struct instance *instance);
 void following_free(struct following *following, uint32_t lanes_count);

@@ -14,7 +14,7 @@ enum input_kind {
     INPUT_MESSAGE,
     INPUT_CLOCK,                         /* the clock goes on without an input */
     INPUT_EVENT,                         /* topic: type, payload: fields; came by the API */
-    INPUT_SETTLED,                       /* number: outputs of this lane up to it are with their sink */
+    INPUT_SETTLED,                       /* number: outputs of this lane up to it are with their sink; payload: connection.unreleased_from, or none */
     INPUT_KNOWN,                         /* all but the newest `number` messages of this lane do not come again */
     INPUT_HASH,                          /* number: of all that the engine has published since the first state. Only to a standby */
     INPUT_ASK,                           /* nothing but that it is answered. The same */

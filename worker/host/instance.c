@@ -56,6 +56,7 @@ static void lane_report(struct lane *lane, enum report_kind kind, enum connectio
 static bool lane_may_go(struct lane *lane)
 {
     if (gate_enter(&lane->gate)) return true;
+    lane->connection->unreleased_from = 0;               /* it may come back with an older state */
     connect_turn_end(lane->instance->thread, &lane->turn);
     lane_report(lane, REPORT_DOWN, CONNECTION_UNREACHABLE, gate_reason(&lane->gate));
     return false;
@@ -284,6 +285,7 @@ static void lane_was_up(struct lane *lane, enum connection_end end, const char *
     struct takeover_others others = lane_others(lane);
     OWNED(text_builder) cause = { 0 };
     lane->is_allowed = false;
+    lane_tell_unreleased(lane);
     text_append_cstr(&cause, reason);
     if (end == CONNECTION_TAKEN_OVER) {
         lane_say_stolen(lane);
@@ -468,6 +470,7 @@ static void lane_open(struct lane *lane)
     text_append_format(&why, "connector %s: ", lane->name);
     lane->turn.on_turn = lane_connect;
     if (lane_make_connection(lane, &why) == 0) {
+        lane->connection->unreleased_from = following_unreleased_from(instance, lane->index);
         lane->gate = (struct gate_turn){ .on_open = on_gate_open, .on_scout = on_gate_scout, .on_doubt = on_gate_doubt };
         gate_join(&instance->thread->gates, &lane->gate, lane->connection->address);
         lane_try(lane);

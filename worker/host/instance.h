@@ -285,6 +285,7 @@ void instance_tell_state(struct instance *instance);     /* other bytes took the
 bool lane_take(struct lane *lane, const struct connection_message *message, uint64_t now_ms);
 void lane_on_batch_end(void *self);
 void lane_on_inputs_known(void *self, uint64_t but);
+void lane_tell_unreleased(const struct lane *lane);      /* to its standby, also without an output */
 void lane_on_settled(void *self, uint32_t failed);
 void lane_on_room(void *self);
 void lane_on_left(void *self, const struct connection_publication *publication);

@@ -260,13 +260,27 @@ void lane_release(const struct lane *lane, uint64_t number)
 {
     if (lane->connection != NULL && lane->class->release != NULL) lane->class->release(lane->connection, number);
 }
+static struct input_record lane_settled(const struct lane *lane)
+{
+    const uint64_t *from = &lane->connection->unreleased_from;
+    return (struct input_record){ .kind = INPUT_SETTLED, .lane = (uint16_t)lane->index, .number = lane->connection->outbox->settled_number,
+                                  .payload = bytes_of(from, *from == 0 ? 0 : sizeof *from) };
+}
+void lane_tell_unreleased(const struct lane *lane)
+{
+    if (lane->instance->standby == NULL || lane->qos_2_sinks == 0 || lane->connection == NULL || lane->connection->outbox == NULL) return;
+    struct input_record settled = lane_settled(lane);
+    standby_tell(lane->instance, &settled);
+    standby_flush(lane->instance);
+}
 /* First who may go on knows that they have arrived, else it would publish them once more. */
 static void lane_settle_outputs(const struct lane *lane)
 {
     struct instance *instance = lane->instance;
     const struct outbox *outbox = lane->connection->outbox;
     if (outbox == NULL || !instance->has_memory) return;
-    instance_tell(instance, &(struct input_record){ .kind = INPUT_SETTLED, .lane = (uint16_t)lane->index, .number = outbox->settled_number });
+    struct input_record settled = lane_settled(lane);
+    instance_tell(instance, &settled);
     bool is_held = standby_is_holding(instance);
     if (is_held) standby_hold_release(lane, outbox->settled_number);
     flush_followers(instance);

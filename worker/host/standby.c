@@ -372,6 +372,7 @@ static void join(struct standby *s)
     s->phase = STANDBY_IN_SYNC;
     s->failures = 0;
     tell_control(s, REPORT_STANDBY);
+    for (uint32_t i = 0; i < s->instance->lanes_count; i++) lane_tell_unreleased(&s->instance->lanes[i]);
 }
 static void distrust(struct standby *s, const char *why)
 {

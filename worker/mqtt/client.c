@@ -165,6 +165,10 @@ static int client_publish(struct connection *connection, const struct connection
                                                         : once_claim(&c->once, c->input, c->is_input_repeated);
     int rc = outbox_add(&c->outbox, publication, c->input, id);
     if (rc != 0) return rc;
+    if (publication->qos == 2 && !has_number) {
+        c->has_unnumbered = true;
+        c->base.unreleased_from = 0;
+    }
     c->added++;
     client_send_waiting(c);
     if (client_is_full(connection)) c->was_full = true;
@@ -203,7 +207,7 @@ static void client_recover(struct mqtt_client *c)
     }
     uint64_t next_number = outbox_first_number(&c->outbox), settled = c->outbox.settled_number > c->released ? c->outbox.settled_number : c->released;
     if (c->acceptance.limits.qos_max < 2) (void)once_on_up(&c->once, false, c->once.quota);      /* nothing to release, and RabbitMQ never answers PUBREL */
-    else once_recover(&c->once, next_number > 0 ? next_number : settled + 1, client_release, c);
+    else once_recover(&c->once, next_number > 0 ? next_number : settled + 1, c->base.unreleased_from, client_release, c);
     once_release(&c->once, c->released, client_release, c);
     client_release_completes(c);         /* before any output: the packet ids of those inputs are used again */
 }
@@ -278,6 +282,7 @@ static void client_drop_link(struct mqtt_client *c)
     c->is_paused = false;
     outbox_rewind(&c->outbox);
     once_on_down(&c->once);
+    c->base.unreleased_from = 0;         /* the broker may come back with an older state */
     atomic_store_explicit(&c->base.options.stats->inflight_messages, 0, memory_order_relaxed);
     c->pace = (struct pace){ 0 };
     c->is_awaiting = false;
@@ -428,6 +433,7 @@ void client_turn_end(struct mqtt_client *c)
         events->on_batch_end(self);
     }
     if (c->once.is_recovering) client_recover(c);
+    if (c->phase == CLIENT_UP && once_has_completed(&c->once) && !c->has_unnumbered && !c->mqtt.is_clean) c->base.unreleased_from = c->released + 1;
     client_flush(&c->base);
     c->is_ending_turn = false;
     if (c->settled + c->failed > 0) {

@@ -100,6 +100,7 @@ struct mqtt_client {
     bool is_input_repeated, is_input_done;   /* it came again; it was acknowledged when it was handled */
     uint32_t generation;                 /* of the connection; acks of earlier ones mean nothing */
     uint64_t released;                   /* outputs up to this number may be */
+    bool has_unnumbered;                 /* it was given a publication of QoS 2 without a number */
     uint32_t window;
     uint32_t places;                     /* for publications that are not acknowledged */
     struct once once;                    /* publications of QoS 2 */

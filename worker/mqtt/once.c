@@ -58,11 +58,11 @@ static void recover_id(const struct once *once, uint16_t id, void (*release)(voi
     if (output->phase == ONCE_KEPT) output->phase = ONCE_FREE;
     else if (output->phase != ONCE_RECEIVED) release(self, id);
 }
-void once_recover(struct once *once, uint64_t next_number, void (*release)(void *self, uint16_t id), void *self)
+void once_recover(struct once *once, uint64_t next_number, uint64_t unreleased_from, void (*release)(void *self, uint16_t id), void *self)
 {
-    for (uint16_t id = ONCE_FIRST_ID; !once_is_numbered(once, id); id++) recover_id(once, id, release, self);
+    for (uint16_t id = ONCE_FIRST_ID; unreleased_from == 0 && !once_is_numbered(once, id); id++) recover_id(once, id, release, self);
     for (uint64_t at = next_number + ONCE_SLOTS; once->rows == 0 && at < next_number + 2 * ONCE_SLOTS; at++)     /* those before may have been sent */
-        recover_id(once, once_claim_number(once, at), release, self);
+        if (unreleased_from == 0 || at >= unreleased_from + 2 * ONCE_SLOTS) recover_id(once, once_claim_number(once, at), release, self);
     once->is_recovering = false;
 }
 

@@ -21,6 +21,7 @@
  * A pipeline that remembers takes no input twice, so who goes on with it makes its next outputs, not the same. Those have numbers, and the id follows
  * from the number. They are released when whoever may go on knows that the broker has them (connection_class.release). Of ONCE_SLOTS in a row at most
  * are under way, and there are twice as many ids: so what a death left unreleased has other ids than what comes next.
+ * Who goes on releases all of those, and the broker answers each: unless it was told which may be left (connection.unreleased_from).
  *
  * At least once instead: outputs without an input (timers, injected events), and inputs with more outputs than `.to` in the program, or
  * with some on another connection. Their outputs are released as soon as the broker has them. Pure. */
@@ -78,10 +79,10 @@ static inline bool once_is_id(uint16_t id)
 bool once_on_up(struct once *once, bool has_session, uint32_t quota);
 void once_on_down(struct once *once);
 /* What comes again was taken: once_keep for the ids of all outputs that wait, then once_recover calls release for all others. next_number: that of the
- * first output with a number that waits, or will be made. once_keep returns the
+ * first output with a number that waits, or will be made. unreleased_from: see struct connection. once_keep returns the
  * position of an earlier copy, whose release the broker has not read: the input came again, and the copy is done. UINT64_MAX: there is none. */
 uint64_t once_keep(struct once *once, uint16_t id);
-void once_recover(struct once *once, uint64_t next_number, void (*release)(void *self, uint16_t id), void *self);
+void once_recover(struct once *once, uint64_t next_number, uint64_t unreleased_from, void (*release)(void *self, uint16_t id), void *self);
 
 /* ---- sending ---- */
 /* An output gets its packet id: that of the next output of `input`; 0: any, when it is sent. */
@@ -110,6 +111,11 @@ bool once_on_received(struct once *once, uint16_t id);
 /* The same for one with a number: released by once_release, with all up to that. */
 void once_on_received_number(struct once *once, uint16_t id, uint64_t number);
 void once_release(struct once *once, uint64_t number, void (*release)(void *self, uint16_t id), void *self);
+/* Outputs have numbers, and the broker has answered each release: those for a predecessor, too. */
+static inline bool once_has_completed(const struct once *once)
+{
+    return once->outputs != NULL && once->rows == 0 && !once->is_recovering && once->leftovers == 0;
+}
 void once_on_refused(struct once *once, uint16_t id);
 void once_on_released(struct once *once, uint16_t id);                 /* PUBREL is written */
 /* PUBCOMP. The position of the publication that is done; UINT64_MAX: there is none. */

@@ -98,7 +98,7 @@ TEST(a_new_owner_releases_what_does_not_come_again_and_sends_nothing_before)
     uint16_t kept = once_claim(&once, 7, true);
     CHECK(once.is_recovering && once_sendable(&once, kept) == 0);
     CHECK(once_keep(&once, kept) == UINT64_MAX);
-    once_recover(&once, 1, on_release, &released);
+    once_recover(&once, 1, 0, on_release, &released);
     CHECK_INT(released.count, 2 * ONCE_SLOTS - 1);
     for (uint32_t i = 0; i < released.count; i++) CHECK(released.ids[i] != kept);
     CHECK(once_sendable(&once, kept) == kept && once.under_way == 0 && once.leftovers == released.count);
@@ -120,7 +120,7 @@ TEST(a_release_that_was_under_way_when_the_connection_ended_is_told_again)
     CHECK(once_on_up(&once, true, 20) && once.under_way == 2);
     released.count = 0;
     CHECK_INT(once_keep(&once, once_claim(&once, 8, true)), 200);                /* 8 comes again: the broker has not read of it */
-    once_recover(&once, 1, on_release, &released);
+    once_recover(&once, 1, 0, on_release, &released);
     CHECK_INT(released.count, 2 * ONCE_SLOTS - 1);
     CHECK(once_on_complete(&once, first) == 100 && once.under_way == 0);
     once_on_down(&once);
@@ -158,7 +158,7 @@ TEST(who_goes_on_sends_the_next_numbers_and_releases_those_before)
     struct once first = open_up(0, false, 20), next = open_up(0, true, 20);
     struct released released = { .once = &next };
     uint16_t former = send_number(&first, 99), coming = once_claim_number(&first, 100);
-    once_recover(&next, 100, on_release, &released);
+    once_recover(&next, 100, 0, on_release, &released);
     CHECK_INT(released.count, 2 * ONCE_SLOTS);                                   /* those without a number, too */
     CHECK_INT(released.ids[released.count - 1], former);
     CHECK_INT(send_number(&next, 100), 0);                                       /* until PUBCOMP for what has to be done before it */
@@ -166,4 +166,23 @@ TEST(who_goes_on_sends_the_next_numbers_and_releases_those_before)
     CHECK(send_number(&next, 100) == coming && coming != former);
     once_free(&first);
     once_free(&next);
+}
+
+TEST(who_was_told_what_may_be_left_releases_only_that)
+{
+    static const struct { uint64_t from; uint32_t releases; } cases[] = {
+        { 100, 0 }, { 99, 1 }, { 97, 3 }, { 100 - ONCE_SLOTS, ONCE_SLOTS }, { 1, ONCE_SLOTS } };
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        struct once next = open_up(0, true, 20);
+        struct released released = { .once = &next };
+        once_recover(&next, 100, cases[i].from, on_release, &released);
+        CHECK_INT(released.count, cases[i].releases);
+        for (uint32_t k = 0; k < released.count; k++) {
+            CHECK_INT(released.ids[k], once_claim_number(&next, 100 - released.count + k));
+            CHECK(!once_has_completed(&next));
+            (void)once_on_complete(&next, released.ids[k]);
+        }
+        CHECK(once_has_completed(&next));
+        once_free(&next);
+    }
 }
