@@ -162,6 +162,11 @@ def against_stub(folder, qos, count, name="", inflight=None, brokers=1, style=()
              "gate_minimum": None if style else GATES_PER_CORE[qos]}]
 
 
+def exactly_once(rows, count):
+    cpu = {row["name"].removesuffix(".perun_cpu_us_per_message"): row["value"] for row in rows}
+    return [{"name": f"{name}.cpu_to_qos1", "value": cpu[name] / cpu["stub.qos1"], "unit": "", "n": count, "gate": 1.6} for name in ("stub.qos2", "stub.qos2_inputs_1")]
+
+
 TRACED = {"filter": "", "state": ".partition_by(seq % 5000).changed(seq)"}       # what it remembers is copied for each input that is explained
 
 
@@ -209,6 +214,7 @@ def run(quick):
         print("  against brokers that only count", flush=True)
         rows += against_stub(folder, 0, count) + against_stub(folder, 1, count) + against_stub(folder, 1, count, "_brokers_4", brokers=4)
         rows += against_stub(folder, 2, count) + against_stub(folder, 2, count, "_inputs_1", inputs=1)
+        rows += exactly_once(rows, count)
         rows += against_stub(folder, 1, count, "_inflight_100", inflight=100) + against_stub(folder, 1, count // 4, "_each", style=["each"])
     print("  while it is traced", flush=True)
     for name in TRACED:

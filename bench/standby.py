@@ -176,10 +176,11 @@ def copies(sizes):
     return quantiles(f"{name}.pause_ms", pauses, "ms", p50=5) + quantiles(f"{name}.in_sync_after_ms", took, "ms") + counts
 
 
-def crowd(sizes):
+def crowd(sizes, qos=1):
     """All pipelines are on one worker and read one topic. One event follows its death at once: when does each have its result?"""
     count, found, in_sync = sizes["crowd"], [], []
-    with running([TOTAL.format(number=number) for number in range(count)], 2, worker_flags=["--max-pipelines", 2 * count], worker_affinity="w1") as bench:
+    sources = [TOTAL.format(number=number).replace(")\n", f", qos: {qos})\n") for number in range(count)]
+    with running(sources, 2, worker_flags=["--max-pipelines", 2 * count], worker_affinity="w1") as bench:
         source = Source(bench.cluster.broker.port, [])
 
         def results(seq):
@@ -199,12 +200,16 @@ def crowd(sizes):
             lost = sum(placement["states_lost"] for placement in bench.wait_whole())
             in_sync.append((time.monotonic() - moment) * 1000)
         source.close()
-    name = f"crowd_{count}"
+    name = f"crowd_{count}" + ("" if qos == 1 else f"_qos_{qos}")
     return quantiles(f"{name}.results_after_ms", found, "ms", p99=100) + quantiles(f"{name}.in_sync_after_ms", in_sync, "ms") + [row(f"{name}.states_lost", lost, "", count, 0)]
 
 
+def crowd_qos_2(sizes):
+    return crowd(sizes, 2)
+
+
 def run(quick, only=None):
-    rows, parts = [], {part.__name__: part for part in (faults, costs, copies, crowd)}
+    rows, parts = [], {part.__name__: part for part in (faults, costs, copies, crowd, crowd_qos_2)}
     if unknown := set(only or ()) - set(parts):
         raise SystemExit(f"standby has no part {', '.join(sorted(unknown))}: it has {', '.join(parts)}")
     for name in only or parts:

@@ -26,7 +26,7 @@ def test_the_benchmark_of_standbys_runs(monkeypatch):
     monkeypatch.setattr(standby, "IS_PATIENT", True)
     monkeypatch.setattr(standby, "FAULTS", standby.FAULTS[:2])
     rows = {row["name"]: row for row in standby.run(quick=True)}
-    assert [row["value"] for name, row in rows.items() if name.endswith("_lost")] == [0] * 7
+    assert [row["value"] for name, row in rows.items() if name.endswith("_lost")] == [0] * 8
     assert rows["crowd_3.results_after_ms.p99"]["n"] == 3 and rows["cpu.both_to_alone"]["value"] > 0
 
 
