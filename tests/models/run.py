@@ -18,7 +18,7 @@ HERE = pathlib.Path(__file__).resolve().parent
 MEMORY_MB, SECONDS_MAX, DEPTH_MAX = 1000, 900, 100000
 # What may happen in a run, and of which rules or assumptions none may be left out then. Their numbers stand in the model.
 SHORT = {
-    "standby": [("INPUTS=2 DEATHS=1", []), ("INPUTS=1 DOUBTS=1", []), ("INPUTS=1 DEATHS=1", [1, 2, 3, 4, 7]),
+    "standby": [("INPUTS=2 DEATHS=1", [0, 8]), ("INPUTS=1 DOUBTS=1", []), ("INPUTS=1 DEATHS=1", [1, 2, 3, 4, 7]),
                 ("INPUTS=1 DOUBTS=1", [5, 6, 9, 10]), ("INPUTS=1 DEATHS=1 CUTS=1 OUTAGES=1", [11]),
                 ("INPUTS=1 DOUBTS=1 UPDATES=1", [12]), ("INPUTS=1 DOUBTS=1 CUTS=1", [13]),
                 ("INPUTS=1 DOUBTS=1 FENCES=2", [0, 14, 15, 17]), ("INPUTS=1 DEATHS=1 CUTS=1 FENCES=1", [19])],

@@ -31,6 +31,7 @@ inline read_options() {
 #define RULE_LOST          (without != 5)    /* without its standby the owner waits for the log, */
 #define RULE_LOG           (without != 6)    /* which gives the pipeline to a standby only if that is in sync */
 #define RULE_TIME          (without != 7)    /* inputs have the time of the owner */
+#define RULE_COMPLETED     (without != 8)    /* a standby is spared only releases that the broker has answered */
 #define RULE_ACK_AGAIN     (without != 9)    /* an input that comes again is acknowledged at once if the standby knows all */
 #define RULE_ALONE         (without != 10)   /* only without any coordinator the owner goes on alone, */
 #define RULE_NOTED         (without != 11)   /* and tells that standby nothing until the log has noted it */
@@ -76,6 +77,7 @@ chan wire = [4 * INPUTS + 5] of { mtype, byte, bit };
 bit is_dead[WORKERS], is_allowed[WORKERS], is_muted[WORKERS];
 byte does[WORKERS], phase[WORKERS];
 byte taken[WORKERS], published[WORKERS], settled[WORKERS], released[WORKERS];        /* the engine; the outbox: how many outputs got so far */
+bit unreleased_from[WORKERS];            /* as it was told; the code believes it at fewer moments */
 bit value[WORKERS * INPUTS];
 byte told[WORKERS];                      /* epoch of its standby, or its own as one */
 bit says_in_sync[WORKERS], says_lost[WORKERS];
@@ -107,7 +109,7 @@ inline publish(x, n) { published[x] = n + 1; write(x, PUBLISH, n, value[at(x, n)
 inline release_output(x, n) { released[x] = n + 1; write(x, PUBREL, n, 0) }
 inline send_again(x) {
     is_muted[x] = 0;
-    w = 0;
+    w = unreleased_from[x]; unreleased_from[x] = 0;
     do :: w < released[x] -> write(x, PUBREL, w, 0); w++ :: else -> break od;      /* once_recover */
     w = settled[x];
     do :: w < published[x] -> write(x, PUBLISH, w, value[at(x, w)]); w++ :: else -> break od
@@ -183,7 +185,7 @@ inline settle_output(x) {                /* PUBREC: the broker has it, and passe
     i = settled[x];
     settled[x]++;
     printf("%d hears that output %d is there\n", x, i);
-    tell(x, INPUT_SETTLED, i, 0);
+    tell(x, INPUT_SETTLED, i, released[x] > 0 && (outputs_passed > 0 || !RULE_COMPLETED));
     if :: IS_HOLDING(x) && RULE_HOLD_RELEASE -> held[x]!HELD_RELEASE, i, sent[x] :: else -> release_output(x, i) fi
 }
 inline connect(x) {
@@ -217,6 +219,7 @@ inline begin_copy(x, s) {                /* following_begin */
     in_engine[s] = 0;
     taken[s] = taken[x];
     settled[s] = settled[x];
+    unreleased_from[s] = 0;
     w = 0;
     do :: w < INPUTS -> value[at(s, w)] = value[at(x, w)]; w++ :: else -> break od;
     phase[x] = STANDBY_COPYING;
@@ -233,7 +236,7 @@ inline take_record(s) {
         if :: true :: !RULE_TIME -> v = 1 - v fi;
         value[at(s, i)] = v;
         taken[s]++
-    :: kind == INPUT_SETTLED -> settled[s] = i + 1
+    :: kind == INPUT_SETTLED -> settled[s] = i + 1; unreleased_from[s] = v
     :: kind == INPUT_FENCE && RULE_LOOK -> unread[s] = MARKS + 1
     :: else
     fi;
@@ -265,7 +268,7 @@ inline close(x) {
 }
 inline forget(x) {
     close(x);
-    does[x] = STOPPED; taken[x] = 0; settled[x] = 0; unread[x] = 0; is_stale[x] = 0; is_fencing[x] = 0;
+    does[x] = STOPPED; taken[x] = 0; settled[x] = 0; unreleased_from[x] = 0; unread[x] = 0; is_stale[x] = 0; is_fencing[x] = 0;
     do :: w < INPUTS -> value[at(x, w)] = 0; w++ :: else -> break od
 }
 inline set_standby(x) {                  /* instance_set_standby */
