@@ -139,6 +139,8 @@ struct program_param {
     struct text value;        /* text form: strings as they are, else as written in JSON */
 };
 
+/* Connectors that differ only in these share their connections. */
+#define PROGRAM_PARAMS_OF_TOPICS "topic", "qos", "dead_letter_topic", "retain"
 struct program_connector {    /* those that a .from or .to uses, in order of first use */
     struct text name;
     struct text kind;         /* "mqtt", "console", "file", ... */

@@ -118,18 +118,76 @@ static bool keeps_inputs(const struct program_connector *connector)
     return true;
 }
 
+static bool has_param(const struct program_connector *connector, const struct program_param *param)
+{
+    for (uint32_t i = 0; i < connector->params_count; i++)
+        if (text_equal(connector->params[i].name, param->name)) return text_equal(connector->params[i].value, param->value);
+    return false;
+}
+
+/* `a` has all that `b` says of its connection. */
+static bool includes_connection(const struct program_connector *a, const struct program_connector *b)
+{
+    static const char *const of_topics[] = { PROGRAM_PARAMS_OF_TOPICS };
+    for (uint32_t i = 0; i < b->params_count; i++) {
+        bool is_of_topics = false;
+        for (size_t k = 0; k < ARRAY_COUNT(of_topics); k++) is_of_topics |= text_is(b->params[i].name, of_topics[k]);
+        if (!is_of_topics && !has_param(a, &b->params[i])) return false;
+    }
+    return text_equal(a->kind, b->kind);
+}
+
+struct subscription {
+    const struct program_from *from;
+    uint8_t qos;                       /* the highest of those that it brings */
+};
+
+static bool brings(const struct program_from *wide, const struct program_from *narrow)
+{
+    return wide->connector == narrow->connector && (text_equal(wide->topic, narrow->topic) || topic_filter_covers(wide->topic, narrow->topic));
+}
+
+/* Filters inside another are one subscription with it. Returns the new count. */
+static uint32_t subscribe(struct subscription *all, uint32_t count, const struct program_from *from)
+{
+    struct subscription added = { from, from->qos };
+    uint32_t left = 0;
+    for (uint32_t i = 0; i < count; i++) {
+        if (brings(all[i].from, added.from)) added.from = all[i].from;
+        if (!brings(added.from, all[i].from)) all[left++] = all[i];
+        else if (all[i].qos > added.qos) added.qos = all[i].qos;
+    }
+    all[left] = added;
+    return left + 1;
+}
+
+/* Filters that meet have connections of their own. */
+static bool is_one_kept_session(const struct program *program, const struct subscription *all, uint32_t count)
+{
+    for (uint32_t i = 0; i < count; i++) {
+        const struct program_connector *own = &program->connectors[all[i].from->connector], *first = &program->connectors[all[0].from->connector];
+        if (all[i].qos == 0 || !keeps_inputs(own) || !includes_connection(own, first) || !includes_connection(first, own)) return false;
+        for (uint32_t k = 0; k < i; k++)
+            if (topic_filters_meet(all[k].from->topic, all[i].from->topic)) return false;
+    }
+    return count > 0;
+}
+
 /* A marker has a place among its inputs, as far as the program shows it; the workers decide (worker/host/cut.c). */
 static bool has_one_order(const struct program *program)
 {
-    uint32_t connector = PROGRAM_NONE;
+    OWNED(arena) arena = { 0 };
+    uint32_t inputs = 0, count = 0;
+    for (uint32_t s = 0; s < program->streams_count; s++) inputs += program->streams[s].inputs_count;
+    struct subscription *all = arena_zalloc(&arena, (inputs + 1) * sizeof *all);
     for (uint32_t s = 0; s < program->streams_count; s++)
         for (uint32_t i = 0; i < program->streams[s].inputs_count; i++) {
             const struct program_input *input = &program->streams[s].inputs[i];
             if (input->kind != PROGRAM_INPUT_FROM) continue;
-            if (input->from.qos == 0 || input->from.share.length > 0 || (connector != PROGRAM_NONE && connector != input->from.connector)) return false;
-            connector = input->from.connector;
+            if (input->from.share.length > 0) return false;
+            count = subscribe(all, count, &input->from);
         }
-    return connector != PROGRAM_NONE && keeps_inputs(&program->connectors[connector]);
+    return is_one_kept_session(program, all, count);
 }
 
 /* With another number of replicas, what is remembered by the partition key goes along with its values. */

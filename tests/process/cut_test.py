@@ -119,14 +119,35 @@ def test_the_standby_of_a_new_replica_has_its_share():
         check_exact(cluster, sums, events)
 
 
+def others(*topics, connector="mq", qos=1):
+    return "".join(f'stream {connector}{n} = Other.from({connector}, topic: "{topic}", qos: {qos})\n' for n, topic in enumerate(topics))
+
+
+@pytest.mark.parametrize("source", [
+    PROGRAM + others("a/+/c", "a/b/+", "a/#"),
+    PROGRAM + others("in/0", qos=0),
+    PROGRAM + others("a", connector="twin"),
+], ids=["crossing-inside-a-third", "qos-0-inside-qos-1", "connectors-of-one-connection"])
+def test_what_comes_by_one_connection_is_kept_and_that_is_said(source):
+    with Cluster(coordinators=1, workers=1) as cluster:
+        cluster.add_mqtt_connector("twin", topic="a")
+        sums, events = deploy(cluster, 2, source)
+        assert cluster.api().post("explain", group(3, source)).json["pipelines"][0]["keeps_state"] is True
+        assert change(cluster, 3, source) == []
+        check_exact(cluster, sums, events.start(RATE))
+
+
 @pytest.mark.parametrize("source, connector, cause", [
     (PROGRAM.replace("partition_by(sensor)", "partition_by([sensor, 1])"), {}, ""),
     (PROGRAM.replace('"in/0"', '"in/0", qos: 0'), {}, "; its inputs have `qos: 0`, or `clean: true`"),
     (PROGRAM, {"client": "paho"}, "; its connector has `client: paho`"),
-], ids=["computed-key", "qos-0", "paho"])
+    (PROGRAM, {"clean": "true"}, "; its inputs have `qos: 0`, or `clean: true`"),
+    (PROGRAM + others("a/+", "+/b"), {}, "; its inputs come by several connections"),
+], ids=["computed-key", "qos-0", "paho", "clean", "crossing"])
 def test_what_cannot_be_kept_begins_anew_and_that_is_said_before_and_after(source, connector, cause):
     with Cluster(coordinators=1, workers=1) as cluster:
         sums, events = deploy(cluster, 2, source, **connector)
+        assert cluster.api().post("explain", group(3, source)).json["pipelines"][0]["keeps_state"] is False
         assert change(cluster, 3, source) == ["`Sums` begins anew: it remembers nothing of before"]
         assert causes(cluster, 2) == {"the update changed how replicas share events out: Sums" + cause}
         check_anew(sums, events)

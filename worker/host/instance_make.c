@@ -111,7 +111,7 @@ static struct lane *lane_add(struct instance *instance, const struct connection_
 /* Connectors that differ only in what belongs to a topic share their connections. */
 static uint32_t lane_find(const struct instance *instance, const struct connection_class *class, const struct connector_params *params)
 {
-    static const char *const of_topics[] = { "topic", "qos", "dead_letter_topic", "retain", NULL };
+    static const char *const of_topics[] = { PROGRAM_PARAMS_OF_TOPICS, NULL };
     for (uint32_t i = 0; i < instance->lanes_count; i++)
         if (instance->lanes[i].class == class && connector_params_equal(&instance->lanes[i].params, params, of_topics)) return i;
     return PROGRAM_NONE;
