@@ -118,11 +118,12 @@ static bool keeps_inputs(const struct program_connector *connector)
     return true;
 }
 
-static bool has_param(const struct program_connector *connector, const struct program_param *param)
+/* Empty: it has none. */
+static struct text param_of(const struct program_connector *connector, struct text name)
 {
     for (uint32_t i = 0; i < connector->params_count; i++)
-        if (text_equal(connector->params[i].name, param->name)) return text_equal(connector->params[i].value, param->value);
-    return false;
+        if (text_equal(connector->params[i].name, name)) return connector->params[i].value;
+    return TEXT("");
 }
 
 /* `a` has all that `b` says of its connection. */
@@ -132,7 +133,7 @@ static bool includes_connection(const struct program_connector *a, const struct 
     for (uint32_t i = 0; i < b->params_count; i++) {
         bool is_of_topics = false;
         for (size_t k = 0; k < ARRAY_COUNT(of_topics); k++) is_of_topics |= text_is(b->params[i].name, of_topics[k]);
-        if (!is_of_topics && !has_param(a, &b->params[i])) return false;
+        if (!is_of_topics && !text_equal(param_of(a, b->params[i].name), b->params[i].value)) return false;
     }
     return text_equal(a->kind, b->kind);
 }
@@ -144,7 +145,8 @@ struct subscription {
 
 static bool brings(const struct program_from *wide, const struct program_from *narrow)
 {
-    return wide->connector == narrow->connector && (text_equal(wide->topic, narrow->topic) || topic_filter_covers(wide->topic, narrow->topic));
+    if (wide->connector != narrow->connector || !text_equal(wide->share, narrow->share)) return false;
+    return text_equal(wide->topic, narrow->topic) || (wide->share.length == 0 && topic_filter_covers(wide->topic, narrow->topic));
 }
 
 /* Filters inside another are one subscription with it. Returns the new count. */
@@ -162,32 +164,49 @@ static uint32_t subscribe(struct subscription *all, uint32_t count, const struct
 }
 
 /* Filters that meet have connections of their own. */
-static bool is_one_kept_session(const struct program *program, const struct subscription *all, uint32_t count)
+static bool is_one_connection(const struct program *program, const struct subscription *all, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++) {
         const struct program_connector *own = &program->connectors[all[i].from->connector], *first = &program->connectors[all[0].from->connector];
-        if (all[i].qos == 0 || !keeps_inputs(own) || !includes_connection(own, first) || !includes_connection(first, own)) return false;
+        if (!includes_connection(own, first) || !includes_connection(first, own)) return false;
         for (uint32_t k = 0; k < i; k++)
             if (topic_filters_meet(all[k].from->topic, all[i].from->topic)) return false;
     }
     return count > 0;
 }
 
-/* A marker has a place among its inputs, as far as the program shows it; the workers decide (worker/host/cut.c). */
-static bool has_one_order(const struct program *program)
+struct session {                       /* at the broker, by which all inputs of a program come */
+    const struct program_connector *connector;       /* NULL: it has several, or none */
+    bool has_one_order;                /* a marker has a place among them */
+};
+
+static struct session session_of(const struct program *program)
 {
     OWNED(arena) arena = { 0 };
     uint32_t inputs = 0, count = 0;
+    bool has_one_order = true;
     for (uint32_t s = 0; s < program->streams_count; s++) inputs += program->streams[s].inputs_count;
     struct subscription *all = arena_zalloc(&arena, (inputs + 1) * sizeof *all);
     for (uint32_t s = 0; s < program->streams_count; s++)
         for (uint32_t i = 0; i < program->streams[s].inputs_count; i++) {
             const struct program_input *input = &program->streams[s].inputs[i];
             if (input->kind != PROGRAM_INPUT_FROM) continue;
-            if (input->from.share.length > 0) return false;
+            has_one_order &= input->from.share.length == 0;
             count = subscribe(all, count, &input->from);
         }
-    return is_one_kept_session(program, all, count);
+    if (!is_one_connection(program, all, count)) return (struct session){ 0 };
+    for (uint32_t i = 0; i < count; i++) has_one_order &= all[i].qos > 0;
+    const struct program_connector *connector = &program->connectors[all[0].from->connector];
+    return (struct session){ connector, has_one_order && keeps_inputs(connector) };
+}
+
+/* As far as the programs show it; the workers decide (worker/host/cut.c). Sessions that the update gives up are, as a rule, still being worked off
+ * when the marker comes. */
+static bool can_stop_at_marker(const struct program *old, const struct program *program)
+{
+    struct session before = session_of(old), next = session_of(program);
+    if (before.connector == NULL || !next.has_one_order) return false;
+    return text_equal(param_of(before.connector, TEXT("client_id")), param_of(next.connector, TEXT("client_id")));
 }
 
 /* With another number of replicas, what is remembered by the partition key goes along with its values. */
@@ -216,7 +235,7 @@ static bool put_forgotten(struct json_writer *w, const struct control *control, 
     struct program *old = NULL;
     if (before == NULL || !has_state(group, (uint32_t)(before - group->spec->pipelines.items))) return false;
     if (vpl_compile(&old, text_of(before->source), options, &ignored) != 0) return true;
-    bool forgets = false, is_cut = is_shared_anew(control, group, before, pipeline) && has_one_order(program);
+    bool forgets = false, is_cut = is_shared_anew(control, group, before, pipeline) && can_stop_at_marker(old, program);
     for (uint32_t i = 0; i < old->streams_count; i++) {
         const struct program_stream *former = &old->streams[i], *stream = stream_find(program, former->name);
         bool stays = is_shared_alike(before, pipeline) || (is_cut && program_is_keyed_by(old, former, pipeline->partition_key));

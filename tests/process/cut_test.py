@@ -153,6 +153,17 @@ def test_what_cannot_be_kept_begins_anew_and_that_is_said_before_and_after(sourc
         check_anew(sums, events)
 
 
+@pytest.mark.parametrize("source, connector", [(PROGRAM + others("a/+", "+/b"), {}), (PROGRAM, {"client_id": "old"})], ids=["crossing", "client-id"])
+def test_nothing_is_promised_where_the_same_update_gives_up_a_session(source, connector):
+    with Cluster(coordinators=1, workers=1) as cluster:
+        cluster.add_mqtt_connector("plain")
+        for client in deploy(cluster, 2, source, **connector):
+            client.close()
+        after = PROGRAM.replace("from(mq", "from(plain") if connector else PROGRAM
+        plans = [cluster.api().post("explain", group(replicas, after)).json["pipelines"][0] for replicas in (2, 3)]
+        assert [plan["keeps_state"] for plan in plans] == [True, False]
+
+
 def check_anew(sums, events):
     """The first two events of each key are forgotten, and none after them."""
     events.publish(LENGTH * SENSORS).close()
