@@ -4,7 +4,8 @@ const bases = [location.origin];
 export const via = () => bases[0];
 export const known = urls => { for (const u of urls) if (!bases.includes(u)) bases.push(u); };
 export const elsewhere = () => bases.push(bases.shift());
-const key = () => sessionStorage.getItem('perun key') || '';          // not a cookie: no other page can use it
+// Not a cookie: no other page can use it. A header takes bytes, those of UTF-8 as from the command line.
+const key = () => String.fromCharCode(...new TextEncoder().encode(sessionStorage.getItem('perun key') || ''));
 
 export class Refused extends Error { constructor(status, body) { super(body.error || `HTTP ${status}`); this.status = status; this.body = body; } }
 

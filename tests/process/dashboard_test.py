@@ -478,6 +478,15 @@ def test_a_key_is_asked_for_and_stays_in_the_tab(page):
         assert page.run("[document.cookie, localStorage.length, location.search]") == ["", 0, ""]
 
 
+def test_a_wrong_key_in_another_script_is_a_wrong_key_and_no_outage(page):
+    with Cluster(coordinators=1, workers=0, broker=False, key="secret") as guarded:
+        page.open(f"{guarded.coordinators[0].url}/ui/")
+        page.wait_text("This cluster asks for a key")
+        page.run("(() => { document.querySelector('form input').value = '鍵'; document.querySelector('form button').click(); })()")
+        wait_until(lambda: "This key is not known here" in page.text("main") or page.text("#notice"), 120, "an answer")
+        assert (page.text("#link").strip(), page.text("#notice")) == ("key refused", "")
+
+
 def test_a_key_that_is_taken_away_is_said_and_a_viewer_sees_fates_but_no_payloads(page, tmp_path):
     keys = [{"key": "boss", "role": "admin", "name": "ann"}, {"key": "look", "role": "viewer", "name": "wall"}]
     path = tmp_path / "keys.json"
