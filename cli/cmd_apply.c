@@ -181,11 +181,13 @@ static void print_place(const struct spec_item *item, const struct json *place)
     table_free(&table);
 }
 
-static int explain_group(struct client *client, const struct spec_item *item)
+static int explain_group(struct client *client, const struct spec_item *item, bool has_connectors)
 {
     OWNED(client_answer) answer = { 0 };
     int exit_code = item->is_connector ? EXIT_DONE : client_call(client, HTTP_POST, "/explain", item->body, &answer);
     if (exit_code != EXIT_DONE || item->is_connector) return exit_code;
+    if (has_connectors && diff_lacks_connectors_only(json_get(answer.json, "diagnostics")))
+        fprintf(stderr, "perun: group %s is explained with the connectors of the cluster, not those of the files: apply new ones first\n", item->name);
     if (client_outcome(&answer) != EXIT_DONE) return refused(client, item, &answer);
     if (client_is_json_output(client)) {
         client_print_body(&answer);
@@ -205,7 +207,7 @@ static int apply_items(struct client *client, const struct spec_items *items, en
     for (size_t i = 0; i < items->count; i++) {
         const struct spec_item *item = &items->items[i];
         int exit_code = action >= ACTION_SHOW ? diff_item(client, item, &sum) :
-                        action == ACTION_EXPLAIN ? explain_group(client, item) :
+                        action == ACTION_EXPLAIN ? explain_group(client, item, items->items[0].is_connector) :
                         item->is_connector ? apply_connector(client, item, action == ACTION_APPLY) : apply_group(client, item, action == ACTION_APPLY);
         if (exit_code == EXIT_NO_COORDINATOR) return exit_code;
         if (result == EXIT_DONE) result = exit_code;

@@ -92,6 +92,7 @@ static int diff_connector(struct client *client, const struct spec_item *item, c
     }
     sum->changes += is_new || out.length > 0;
     sum->new_connectors += is_new;
+    sum->changed_connectors += out.length > 0;
     printf("connector %s: %s%s\n%s", item->name, is_new ? "new" : out.length > 0 ? "changes, and with it the pipelines that use it" : "up to date",
            has_hidden(&there) ? " (passwords are not compared)" : "", text_builder_cstr(&out));
     return EXIT_DONE;
@@ -123,19 +124,29 @@ struct group_diff {
     const struct json *running, *planned;    /* placements */
     const struct json *plan;                 /* the coordinator says what changes, and here it is put into words; NULL: it cannot say yet */
     struct text_builder out;
-    bool has_changes;
+    bool has_changes, do_connectors_change;
 };
 
-static void append_effect(struct group_diff *diff, const char *pipeline, const struct json *effect)
+/* Replicas may come behind those that stay, or leave from there. */
+static bool do_stay(const char *before, const char *after)
+{
+    size_t same = 0;
+    while (before[same] != '\0' && before[same] == after[same]) same++;
+    return (before[same] == '\0' && (after[same] == '\0' || after[same] == ',')) || (before[same] == ',' && after[same] == '\0');
+}
+
+static void append_effect(struct group_diff *diff, const char *pipeline, const struct json *effect, bool has_other_replicas)
 {
     OWNED(text_builder) from = { 0 }, to = { 0 };
     append_workers(&from, diff->running, pipeline);
     append_workers(&to, diff->planned != NULL ? diff->planned : diff->running, pipeline);
     const char *before = text_builder_cstr(&from), *after = text_builder_cstr(&to);
     if (strcmp(after, NO_WORKER) == 0) text_append_cstr(&diff->out, "waits for a worker that fits");
-    else if (strcmp(before, after) == 0 || strcmp(before, NO_WORKER) == 0) text_append_format(&diff->out, "starts anew on %s", after);
+    else if (do_stay(before, after) || strcmp(before, NO_WORKER) == 0) text_append_format(&diff->out, "starts anew on %s", after);
     else text_append_format(&diff->out, "moves from %s to %s", before, after);
     const char *kept = json_bool_or(effect, "keeps_state", false) ? "its streams keep what they remember" : "something that it remembers is lost";
+    if (has_other_replicas && diff->do_connectors_change && json_bool_or(effect, "keeps_state", false))
+        kept = "what it remembers may be lost: apply the connectors first, and ask again";
     if (json_bool_or(effect, "has_state", false)) text_append_format(&diff->out, "; %s", kept);
 }
 
@@ -146,6 +157,11 @@ static const char *hidden_change(const char *change)
     for (size_t i = 0; i < ARRAY_COUNT(words); i++)
         if (strcmp(change, words[i][0]) == 0) return words[i][1];
     return "an earlier update, which it has not finished";
+}
+
+static uint64_t replicas_of(const struct json *pipeline)
+{
+    return is_default(json_get(pipeline, "replicas")) ? 1 : json_u64_or(pipeline, "replicas", 1);
 }
 
 static void diff_pipeline(struct group_diff *diff, const struct json *now)
@@ -169,7 +185,7 @@ static void diff_pipeline(struct group_diff *diff, const struct json *now)
     if (effect == NULL ? changes.length == 0 : *change == '\0' && !json_bool_or(effect, "restarts", false)) return;
     if (changes.length == 0) text_append_format(&changes, "    %s\n", hidden_change(change));
     text_append_format(&diff->out, "  pipeline %s: changes, and ", name);
-    if (json_bool_or(effect, "restarts", true)) append_effect(diff, name, effect);
+    if (json_bool_or(effect, "restarts", true)) append_effect(diff, name, effect, replicas_of(old) != replicas_of(now));
     else text_append_cstr(&diff->out, "goes on as it runs");
     text_append_format(&diff->out, "\n%s", text_builder_cstr(&changes));
     diff->has_changes = true;
@@ -209,8 +225,7 @@ static int get_version(struct client *client, const char *name, const struct cli
     return get(client, "/pipeline-groups/", name, rest, version);
 }
 
-/* The programs of a group whose connectors are about to be made can be checked but for these. */
-static bool lacks_connectors_only(const struct json *diagnostics)
+bool diff_lacks_connectors_only(const struct json *diagnostics)
 {
     bool lacks_some = false;
     for (const struct json *d = json_first(diagnostics); d != NULL; d = json_next(d)) {
@@ -225,7 +240,8 @@ static int diff_group(struct client *client, const struct spec_item *item, const
 {
     OWNED(client_answer) group = { 0 }, version = { 0 }, plan = { 0 };
     int exit_code = client_call(client, HTTP_POST, "/explain", item->body, &plan);
-    bool is_early = exit_code == EXIT_DONE && sum->new_connectors > 0 && plan.status == 422 && lacks_connectors_only(json_get(plan.json, "diagnostics"));
+    bool is_early = exit_code == EXIT_DONE && sum->new_connectors > 0 && plan.status == 422 &&
+                    diff_lacks_connectors_only(json_get(plan.json, "diagnostics"));
     if (is_early) {
         fprintf(stderr, "perun: group %s can be checked when the new connectors are there\n", item->name);
         client_answer_free(&plan);
@@ -237,7 +253,7 @@ static int diff_group(struct client *client, const struct spec_item *item, const
     if (exit_code == EXIT_DONE) exit_code = get_version(client, item->name, &group, &version);
     if (exit_code != EXIT_DONE) return exit_code;
     struct group_diff diff = { .before = json_get(version.json, "spec"), .after = wanted, .running = json_get(group.json, "placements"),
-                               .planned = json_get(plan.json, "placements"), .plan = plan.json };
+                               .planned = json_get(plan.json, "placements"), .plan = plan.json, .do_connectors_change = sum->changed_connectors > 0 };
     diff_specs(&diff);
     diff.has_changes = json_bool_or(plan.json, "changes", diff.has_changes);
     sum->changes += diff.has_changes;

@@ -4,6 +4,7 @@ import json
 import pytest
 
 from tests.harness.cluster import Cluster
+from tests.harness.load import Source
 from tests.harness.process import wait_until
 from tests.process.cli_test import perun, write_specs
 from tests.process.conftest import filter_program
@@ -195,3 +196,22 @@ def test_explain_says_where_pipelines_would_run_and_why_not_elsewhere(single, tm
     done = perun(single, "explain", "-f", spec)
     assert (done.returncode, done.stdout) == (1, "plant/hot: nowhere: no worker can take it\n  WORKER  TAKES IT  WHY\n  w1      no        labels do not match\n"), done
     assert json.loads(perun(single, "explain", "-f", spec, "-o", "json").stdout)["feasible"] is False
+
+
+def test_explain_says_that_it_does_not_know_the_connectors_of_the_file(single, tmp_path):
+    done = perun(single, "explain", "-f", write_specs(tmp_path, single))
+    assert (done.returncode, done.stderr.splitlines()[0]) == (
+        1, "perun: group plant is explained with the connectors of the cluster, not those of the files: apply new ones first")
+
+
+def test_no_state_is_promised_where_replicas_change_together_with_a_connector(single, tmp_path):
+    source = 'stream A = SensorReading.from(mq, topic: "in/0").partition_by(sensor).window(9).aggregate(n: count())'
+    spec = write_specs(tmp_path, single)
+    change(spec, group=lambda g: g.update(pipelines=[{"name": "p", "source": source, "partition_key": "sensor"}]))
+    assert perun(single, "apply", "-f", spec).returncode == 0
+    Source(single.broker.port, ["in/0"]).publish(1).close()
+    wait_until(lambda: single.api().get("pipelines/plant/p").json["has_state"], 30, "the window to have something")
+    change(spec, group=lambda g: g["pipelines"][0].update(replicas=2))
+    assert "; its streams keep what they remember\n" in perun(single, "diff", "-f", spec).stdout
+    change(spec, connector=lambda c: c["params"].update(client="paho"))
+    assert "; what it remembers may be lost: apply the connectors first, and ask again\n" in perun(single, "diff", "-f", spec).stdout
