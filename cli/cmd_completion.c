@@ -28,9 +28,11 @@ static const char functions[] =
     "    2:trace | 2:why | 2:migrate | 2:release | 2:history | 2:rollback) choices=$(_perun_names groups) ;;\n"
     "    2:drain) choices=$(_perun_names workers) ;;\n"
     "    3:trace | 3:why | 3:migrate | 3:release) choices=$(_perun_names pipelines \"$second\") ;;\n"
-    "    3:describe | 3:delete) [ \"$second\" = pipeline ] || choices=$(_perun_names \"$second\") ;;\n"
+    "    3:describe | 3:delete) choices=$(_perun_names \"$second\")\n"
+    "        [ \"$second\" != pipeline ] || choices=$(perun get pipelines 2>/dev/null | awk 'NR > 1 { print $1 \"/\" $2 }') ;;\n"
     "    esac\n"
-    "    [[ $word != -* ]] || choices=$(perun \"$command\" --help 2>/dev/null | grep -oE -- '--[a-z-]+')\n"
+    "    case $COMP_CWORD:$command in 2:*) second= ;; *:members | *:leader | *:backup) ;; *) second= ;; esac\n"
+    "    [[ $word != -* ]] || choices=$(perun \"$command\" $second --help 2>/dev/null | grep -oE -- '--[a-z-]+')\n"
     "    if [ -n \"$choices\" ]; then COMPREPLY=($(compgen -W \"$choices\" -- \"$word\")); else COMPREPLY=($(compgen -f -- \"$word\")); fi\n"
     "}\n"
     "complete -o filenames -F _perun perun\n";

@@ -44,8 +44,9 @@ static void print_operators(const struct json *pipeline)
     static const char *const numbers[] = { "events_in", "events_out", "partitions", "state_bytes", "evicted", "late" };
     const struct json *operators = json_get(pipeline, "operators");
     OWNED(table) table = { 0 };
+    bool is_running = strcmp(json_text_or(pipeline, "status", ""), "Running") == 0;
     if (json_is(operators, JSON_NULL) && json_text_or(pipeline, "worker_id", "")[0] != '\0')
-        printf("\nits worker does not answer: nothing is known of its operators\n");
+        printf("\n%s: nothing is known of its operators\n", is_running ? "its worker does not answer" : "it does not run now");
     if (json_count(operators) == 0) return;
     table_open(&table, "STREAM|OPERATOR|IN|OUT|PARTITIONS|STATE_BYTES|EVICTED|LATE");
     table.hidden = ~0u << 4;                 /* unless some operator has such a number */
@@ -89,6 +90,14 @@ static int print_events(struct client *client, const char *subject)
     return exit_code;
 }
 
+static void append_group(struct text_builder *path, struct text group)
+{
+    OWNED(text_builder) name = { 0 };
+    text_append(&name, group);
+    client_append_segment(path, text_builder_cstr(&name));
+    text_append_char(path, '/');
+}
+
 static int describe(struct client *client, char *const *arguments)
 {
     const char *kind = arguments[0], *name = arguments[1], *prefix = NULL;
@@ -101,7 +110,7 @@ static int describe(struct client *client, char *const *arguments)
     bool is_pipeline = strcmp(kind, "pipeline") == 0;
     if (is_pipeline && !text_cut(text_of(name), '/', &group, &pipeline)) return command_usage("describe", "name it with its group: GROUP/%s", name);
     text_append_cstr(&path, prefix);
-    if (is_pipeline) text_append_format(&path, "%.*s/", TEXT_ARGS(group));
+    if (is_pipeline) append_group(&path, group);
     client_append_segment(&path, is_pipeline ? pipeline.data : name);
     int exit_code = client_do(client, HTTP_GET, text_builder_cstr(&path), NULL, &answer);
     if (exit_code != EXIT_DONE) return exit_code;

@@ -506,6 +506,7 @@ static void print_summary(const struct simulation *s, uint64_t began_ns)
     print_unused(s, "late", &s->late);
     print_limits(s);
     if (s->events > 0) missing_fields_print(&s->missing);
+    if (s->checkpoint != NULL && s->events + s->bad_lines == 0) fprintf(stderr, "perun why: there is no event in %s\n", s->options->events);
     if (s->has_caller) return;
     FILE *out = s->options->is_quiet ? stdout : stderr;     /* standard output is NDJSON unless the outputs are left out */
     fprintf(out, "Events processed: %" PRIu64 "\nOutput events emitted: %" PRIu64 "\nEvent rate: %.0f events/s\n", s->events, s->outputs, rate);
@@ -569,6 +570,7 @@ static int simulate(const struct simulate_options *options, const struct simulat
         s.pipeline.replica = as->replica;
         s.pipeline.replicas = as->replicas;
         s.pipeline.partition_key = as->partition_key;
+        s.pipeline.do_all_get_injected = true;
     }
     OWNED(known_connectors) known = { 0 };
     struct vpl_options vpl = as == NULL ? (struct vpl_options){ 0 } : as->vpl;

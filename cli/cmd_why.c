@@ -1,6 +1,10 @@
 /* perun why GROUP PIPELINE EVENTS: the program that runs, with what it remembers now, gets the events here. Nothing is published, and the pipeline does
  * not notice. */
+#include <sys/stat.h>
+#include <unistd.h>
+
 #include "cli/client.h"
+#include "cli/input.h"
 #include "cli/known_connectors.h"
 #include "cli/simulate.h"
 #include "cli/spec_file.h"
@@ -40,7 +44,7 @@ static int fetch_program(struct client *client, char *const *arguments, struct c
     return EXIT_FAILED;
 }
 
-static int why(struct client *client, char *const *arguments)
+static int ask_one(struct client *client, char *const *arguments)
 {
     char now[CLOCK_RFC3339_BYTES];
     OWNED(text_builder) name = { 0 };
@@ -57,6 +61,54 @@ static int why(struct client *client, char *const *arguments)
     as.checkpoint = checkpoint.json;
     as.vpl = (struct vpl_options){ .connectors = known.items, .connectors_count = known.count, .has_all_connectors = true, .was_accepted = true };
     return simulate_with(ARRAY_COUNT(simulate), simulate, &as);
+}
+
+/* ---- a pipeline with replicas: each is asked ---- */
+/* 0: it has none, or is none. Its group knows; what keeps the group from saying so is told when the pipeline is asked. */
+static int count_replicas(struct client *client, char *const *arguments, uint32_t *out)
+{
+    OWNED(text_builder) path = { 0 };
+    OWNED(client_answer) group = { 0 };
+    text_append_cstr(&path, "/pipeline-groups/");
+    client_append_segment(&path, arguments[0]);
+    int exit_code = client_call(client, HTTP_GET, text_builder_cstr(&path), NULL, &group);
+    for (const struct json *p = json_first(json_get(group.json, "placements")); p != NULL; p = json_next(p)) {
+        struct text name, replica;
+        *out += text_cut(text_of(json_text_or(p, "pipeline_name", "")), '#', &name, &replica) && text_is(name, arguments[1]);
+    }
+    return exit_code;
+}
+
+/* What can be read only once becomes a file, and that the standard input. */
+static bool keep_as_input(const char *path)
+{
+    OWNED(text_builder) events = { 0 };
+    if (input_read(path, INPUT_BYTES_MAX, &events) != 0) return false;
+    FILE *copy = tmpfile();
+    bool is_kept = copy != NULL && fwrite(text_builder_cstr(&events), 1, events.length, copy) == events.length && fflush(copy) == 0 &&
+                   dup2(fileno(copy), STDIN_FILENO) >= 0;
+    if (!is_kept) perror("perun why: no temporary file for the events");
+    if (copy != NULL) fclose(copy);
+    return is_kept;
+}
+
+static int why(struct client *client, char *const *arguments)
+{
+    struct stat status;
+    uint32_t replicas = 0;
+    int exit_code = count_replicas(client, arguments, &replicas);
+    if (exit_code != EXIT_DONE) return exit_code;
+    if (replicas == 0) return ask_one(client, arguments);
+    bool is_file = strcmp(arguments[2], "-") != 0 && stat(arguments[2], &status) == 0 && S_ISREG(status.st_mode);
+    if (!is_file && !keep_as_input(arguments[2])) return EXIT_FAILED;
+    for (uint32_t i = 0; i < replicas && exit_code == EXIT_DONE; i++) {
+        OWNED(text_builder) name = { 0 };
+        text_append_format(&name, "%s#%u", arguments[1], i);
+        fprintf(stderr, "%s/%s:\n", arguments[0], text_builder_cstr(&name));
+        if (!is_file) (void)lseek(STDIN_FILENO, 0, SEEK_SET);
+        exit_code = ask_one(client, (char *[]){ arguments[0], name.data, is_file ? arguments[2] : "-" });
+    }
+    return exit_code;
 }
 
 int cmd_why(int argc, char **argv)

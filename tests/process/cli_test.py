@@ -116,6 +116,45 @@ def test_why_asks_a_running_pipeline_and_changes_nothing(single):
     assert perun(single, "delete", "group", "why").returncode == 0
 
 
+def test_why_asks_each_replica_and_one_takes_the_event(single, tmp_path):
+    single.add_mqtt_connector()
+    source = 'stream A = R.from(mq, topic: "in").where(v > 2).to(mq, topic: "out")'
+    group = {"name": "g", "pipelines": [{"name": "p", "source": source, "replicas": 2, "partition_key": "id"}]}
+    assert perun(single, "apply", "-f", "-", stdin=json.dumps(group)).returncode == 0
+    asked = '>in {"id":3,"v":1}\n{"id":3,"v":1}\nR { id: 3, v: 1 }\n'
+    (tmp_path / "asked").write_text(asked)
+    other, own = ([f"event {n}: {fate}" for n in (1, 2, 3)] for fate in ("not taken: another replica takes it", "no: v > 2 is false (v = 1)"))
+    for events in "-", "/dev/stdin", str(tmp_path / "asked"):
+        done = perun(single, "why", "g", "p", events, stdin=asked)
+        assert (done.returncode, done.stderr.splitlines()) == (0, ["g/p#0:", *other, "g/p#1:", *own]), done
+    assert perun(single, "why", "g", "p#0", "-", stdin=asked).stderr.splitlines() == other
+    assert perun(single, "why", "g", "p#0", "-", stdin="").stderr == "perun why: there is no event in -\n"
+
+
+def test_replicas_that_come_or_go_are_no_move(single):
+    single.add_mqtt_connector()
+
+    def group(replicas):
+        return json.dumps({"name": "g", "pipelines": [{"name": "p", "source": 'stream A = R.from(mq, topic: "in")', "replicas": replicas}]})
+    assert perun(single, "apply", "-f", "-", stdin=group(2)).returncode == 0
+    assert [perun(single, "diff", "-f", "-", stdin=group(replicas)).stdout.splitlines()[1] for replicas in (1, 3)] == [
+        "  pipeline p: changes, and starts anew on w1", "  pipeline p: changes, and starts anew on w1, w1, w1"]
+
+
+def test_describe_does_not_blame_the_worker_for_a_broker(single):
+    single.add_mqtt_connector(url="mqtt://127.0.0.1:9")
+    group = {"name": "g", "pipelines": [{"name": "p", "source": 'stream A = R.from(mq, topic: "in")'}]}
+    assert perun(single, "apply", "-f", "-", "--wait", "0", stdin=json.dumps(group)).returncode == 0
+    wait_until(lambda: single.api().get("pipelines/g/p").json["error"], 30, "the refusal")
+    assert "\nit does not run now: nothing is known of its operators\n" in perun(single, "describe", "pipeline", "g/p").stdout
+
+
+def test_describe_asks_for_a_group_of_any_name(single):
+    for name in "a b", "圧力", "g?x=":
+        done = perun(single, "describe", "pipeline", f"{name}/p")
+        assert (done.returncode, f"There is no pipeline group '{name}'" in done.stderr) == (1, True), done
+
+
 def test_apply_says_what_became_of_an_update(single):
     """Updated, rolled back with the reason, or nothing to do - also after a change that was rolled back."""
     single.add_mqtt_connector()
@@ -391,7 +430,8 @@ def test_help_version_and_completion(single):
     deploy_filters(single)
     assert perun(single, "get", "worker").stdout == perun(single, "get", "workers").stdout != ""
     for line, wanted in (("perun dra", "drain"), ("perun get conn", "connectors"), ("perun apply --dry", "--dry-run"), ("perun backup ins", "inspect"),
-                         ("perun drain w", "w1"), ("perun describe worker w", "w1"), ("perun trace fil", "filters"), ("perun trace filters p", "p0 p1 p2 p3")):
+                         ("perun drain w", "w1"), ("perun describe worker w", "w1"), ("perun trace fil", "filters"), ("perun trace filters p", "p0 p1 p2 p3"),
+                         ("perun backup save --for", "--force"), ("perun describe pipeline filters/p1", "filters/p1")):
         script = f'export PERUN_SERVER={single.peer_urls[0]} PATH={os.path.dirname(binary())}:$PATH; source <(perun completion bash); COMP_WORDS=({line}); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1)); _perun; echo "${{COMPREPLY[@]}}"'
         done = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=True)
         assert done.stdout == wanted + "\n", done

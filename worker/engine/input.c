@@ -40,19 +40,24 @@ bool input_match(struct pipeline *p, uint32_t route, struct text topic)
 
 __attribute__((noinline)) static bool is_partition_ours(struct pipeline *p, bool is_event)
 {
-    if (p->options.partition_key == NULL || p->matched_route == PIPELINE_INJECTED) return true;
+    if (p->options.partition_key == NULL || (p->matched_route == PIPELINE_INJECTED && !p->options.do_all_get_injected)) return true;
     if (!is_event) return p->options.replica == 0;
     struct value value = value_of_scan(&p->vm.work, &p->values[p->partition_field]);
     if (share_of_value(value, p->options.replicas) == p->options.replica) return true;
     return p->replicas_too > 0 && share_of_value(value, p->replicas_too) == p->options.replica;
 }
 
+static void leave_to_another(struct pipeline *p, struct pipeline_result *result)
+{
+    result->fate = PIPELINE_FILTERED;
+    result->is_of_another = true;
+    p->counters.events_of_others++;
+}
+
 void input_reject(struct pipeline *p, uint32_t reason, struct text payload, struct pipeline_result *result)
 {
     if (p->is_shared && !is_partition_ours(p, false)) {
-        result->fate = PIPELINE_FILTERED;
-        result->is_of_another = true;
-        p->counters.events_of_others++;
+        leave_to_another(p, result);
         return;
     }
     result->rejected = bytes_of(payload.data, payload.length);
@@ -404,9 +409,7 @@ static inline void read_original(struct pipeline *p, struct text source, struct 
     if (UNLIKELY(p->sequence_field != PROGRAM_NONE)) read_number(p, result);
     if (p->is_shared && !is_partition_ours(p, true)) {
         if (p->event_time != NULL) see_time(p, &(struct arrival){ .source = source, .payload = payload });
-        result->fate = PIPELINE_FILTERED;
-        result->is_of_another = true;
-        p->counters.events_of_others++;
+        leave_to_another(p, result);
         return;
     }
     if (p->event_time != NULL) take_timed(p, &(struct arrival){ .source = source, .payload = payload }, result);
@@ -504,6 +507,7 @@ void pipeline_inject(struct pipeline *p, struct text event_type, struct bytes fi
     (void)input_match(p, PIPELINE_INJECTED, text_slice(NULL, 0));
     enum scan_status status = scan_injected(p, arrival.source);
     if (UNLIKELY(status != SCAN_OK)) reject(p, status, arrival.source, result);
+    else if (p->is_shared && !is_partition_ours(p, true)) leave_to_another(p, result);
     else if (p->event_time != NULL) take_timed(p, &arrival, result);
     else run_injected(p, event_type, p->vm.now_ms, result);
     end_input(p, result);

@@ -65,9 +65,10 @@ struct pipeline_options {
     void *self;                              /* given to both */
     uint32_t log_lines_per_s_max;            /* 0: LIMIT_LOG_LINES_PER_S */
     /* One of several replicas that all get every message of a broker: those whose `partition_key` names another one (partition.h) are
-     * filtered. Replica 0 has those without a usable key, the rejected ones too. Injected events are not looked at. */
+     * filtered. Replica 0 has those without a usable key, the rejected ones too. Injected events are not looked at, unless all get them. */
     const char *partition_key;               /* borrowed; NULL: all messages are ours */
     uint32_t replica, replicas;              /* 0 replicas: all are ours; replica >= replicas: none is. See also pipeline_set_replicas */
+    bool do_all_get_injected;
     bool is_replay;                          /* events of another time: how far they are ahead of their arrival says nothing */
     /* Event time may jump by hours, and with it a million windows. After so many outputs the clock stops on its way, and the pipeline is behind
      * until pipeline_advance has brought it on; what comes meanwhile waits. 0: it goes all the way. */
