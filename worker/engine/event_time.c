@@ -68,7 +68,7 @@ static void reach(struct pipeline *p, int64_t time_ms)
     work_begin(&p->vm.work);
     p->vm.work.output_bytes_left = output_bytes_left;
 }
-__attribute__((noinline)) static void wait_for(struct pipeline *p, const struct arrival *arrival, int64_t time_ms)
+static void wait_by(struct pipeline *p, const struct source *way, const struct arrival *arrival, int64_t time_ms)
 {
     struct stage *room = &p->event_time->room;
     struct key number = { .data = (const char *)&(uint64_t){ room->store.turn }, .length = sizeof(uint64_t) };
@@ -78,9 +78,15 @@ __attribute__((noinline)) static void wait_for(struct pipeline *p, const struct 
     bool is_whole = arrival->payload.data == arrival->source.data && arrival->payload.length == arrival->source.length;
     for (uint32_t i = 0; i < WAITING_ROUTE; i++)
         if (i != WAITING_PAYLOAD || !is_whole) held_set(&room->store.pool, &cell->head[i], &p->vm.work, value_string(texts[i]));
-    uint64_t route = routes_source_of_route(p) << 1 | p->rest.is_value;        /* its highest bit is not missed */
+    uint64_t route = routes_name_of_way(p, way) << 1 | p->rest.is_value;        /* its highest bit is not missed */
     held_set(&room->store.pool, &cell->head[WAITING_ROUTE], &p->vm.work, value_int((int64_t)route));
     stage_set_due(p, room, cell, time_ms);
+}
+__attribute__((noinline)) static void wait_for(struct pipeline *p, const struct arrival *arrival, int64_t time_ms)
+{
+    const struct source *way = routes_next_way(p, NULL);
+    do wait_by(p, way, arrival, time_ms);
+    while ((way = routes_next_way(p, way)) != NULL);
 }
 static struct arrival arrival_of(struct pipeline *p, const struct cell *cell)
 {

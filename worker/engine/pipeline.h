@@ -97,6 +97,8 @@ void pipeline_set_route(struct pipeline *pipeline, uint32_t subscription, uint32
 /* An earlier version of the program got by `former` what `filter`, a subscription of `route`, now asks for. Of what waits by several routes
  * for that version the streams of this subscription take the copies of `former` alone. */
 void pipeline_set_former(struct pipeline *pipeline, uint32_t route, struct text filter, uint32_t former);
+/* A number for each route, equal for those from one broker. From now on what an earlier version had asked for goes only to sources of its origin. */
+void pipeline_set_origins(struct pipeline *pipeline, const uint32_t *origins, uint32_t count);
 /* Does any subscription on `connector` match `topic` (MQTT rules for +, # and $)? */
 bool pipeline_is_subscribed(const struct pipeline *pipeline, uint32_t connector, struct text topic);
 

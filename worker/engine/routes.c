@@ -108,6 +108,7 @@ void routes_close(struct pipeline *p)
     free(p->source_of_input);
     free(p->inputs_first);
     free(p->subscriptions);
+    free(p->origins);
     free(p->feeds);
     text_builder_free(&p->matched_topic);
     for (uint32_t i = 0; p->routes != NULL && i < p->program->types_count; i++) {
@@ -190,6 +191,12 @@ void pipeline_set_former(struct pipeline *p, uint32_t route, struct text filter,
     }
 }
 
+void pipeline_set_origins(struct pipeline *p, const uint32_t *origins, uint32_t count)
+{
+    p->origins = memcpy(mem_realloc_array(p->origins, count + 1, sizeof *origins), origins, count * sizeof *origins);
+    p->origins_count = count;
+}
+
 bool pipeline_is_subscribed(const struct pipeline *p, uint32_t connector, struct text topic)
 {
     for (uint32_t i = 0; i < p->subscriptions_count; i++)
@@ -220,12 +227,21 @@ static bool is_topic_shared(const struct pipeline *p, uint32_t connector)
         if (other->from->connector != connector && !other->is_matched && topic_matches(other->from->topic, text_builder_view(&p->matched_topic))) return true;
     return false;
 }
-uint64_t routes_source_of_route(const struct pipeline *p)
+const struct source *routes_next_way(const struct pipeline *p, const struct source *before)
 {
-    if (p->matched_route == PIPELINE_INJECTED) return 0;
-    for (const struct source *source = p->sources, *end = source + p->sources_count; source < end; source++)
-        if (source->is_matched && source->route == p->matched_route) return is_topic_shared(p, source->from->connector) ? narrow_id(p, source) : source->id;
-    return 1;
+    const struct source *next = NULL;
+    if (p->matched_route == PIPELINE_INJECTED || (before != NULL && before->route == p->matched_route)) return NULL;
+    for (const struct source *source = p->sources, *end = source + p->sources_count; source < end; source++) {
+        if (!source->is_matched) continue;
+        if (source->route == p->matched_route) return source;                  /* then no other route has a part in it */
+        if ((before == NULL || source->route > before->route) && (next == NULL || source->route < next->route)) next = source;
+    }
+    return next;
+}
+uint64_t routes_name_of_way(const struct pipeline *p, const struct source *way)
+{
+    if (way == NULL) return 0;
+    return is_topic_shared(p, way->from->connector) ? narrow_id(p, way) : way->id;
 }
 static uint32_t route_of_narrow(const struct pipeline *p, uint64_t id, struct text topic)
 {
@@ -279,13 +295,18 @@ static bool has_former_copy(const struct source *source, uint32_t route)
     return route != PIPELINE_INJECTED && source->former_routes == 1 && source->former_route != route;
 }
 
+static bool is_from_elsewhere(const struct pipeline *p, const struct source *source, uint32_t route)
+{
+    return route < p->origins_count && p->origins[route] != p->origins[source->route];
+}
+
 /* `is_left`: only an earlier version had asked for it by this route. */
 static bool mark_sources_of(struct pipeline *p, uint32_t route, struct text topic, bool is_left)
 {
     bool has_matched = false;
     for (uint32_t i = 0; i < p->sources_count; i++) {
         struct source *source = &p->sources[i];
-        bool may_take = is_left ? !has_former_copy(source, route) : source->route == route;
+        bool may_take = is_left ? !has_former_copy(source, route) && !is_from_elsewhere(p, source, route) : source->route == route;
         source->is_matched = may_take && topic_matches(source->from->topic, topic);
         has_matched |= source->is_matched;
     }
@@ -300,7 +321,8 @@ static void mark_earlier(struct pipeline *p, uint32_t route, struct text topic)
         if (p->sources[i].is_matched && p->sources[i].route == route) broker = p->sources[i].broker;
     for (uint32_t i = 0; i < p->sources_count; i++) {
         struct source *source = &p->sources[i];
-        bool has_copy = broker == PROGRAM_NONE ? has_former_copy(source, route) : source->broker == broker && source->route < route;
+        bool has_copy = broker == PROGRAM_NONE ? has_former_copy(source, route) && !is_from_elsewhere(p, source, route)
+                                               : source->broker == broker && source->route < route;
         source->is_earlier = has_copy && topic_matches(source->from->topic, topic);
         p->has_own_rules |= source->is_earlier;
     }

@@ -138,6 +138,8 @@ struct pipeline {
     struct work_fault drop;                   /* why the last output was dropped, */
     uint32_t drop_path;                       /* and for which field; or PROGRAM_NONE */
     struct text_builder failure;              /* reused: pipeline_result.reason of an input that has failed */
+    uint32_t *origins;                        /* by route: pipeline_set_origins */
+    uint32_t origins_count;
 };
 
 struct source {
@@ -196,9 +198,12 @@ void routes_close(struct pipeline *p);
 /* From now on the sources through which the message came are marked, and what it is if it does not say its type. */
 void routes_mark_sources(struct pipeline *p, uint32_t route, struct text topic);
 
-/* A name for the way by which the current message came, and back: in a program whose sources are others it goes to who wants its topic, but
- * not by another connector if one had that topic, too. */
-uint64_t routes_source_of_route(const struct pipeline *p);
+/* The ways of the current message, each as its first source: the one by which it came, or, if only an earlier version had asked for it, those by
+ * which it would come now. NULL: it was injected, or there is no other. */
+const struct source *routes_next_way(const struct pipeline *p, const struct source *before);
+/* A name for such a way, and back: in a program whose sources are others it goes to who wants its topic, but not by another connector if one had
+ * that topic, too. */
+uint64_t routes_name_of_way(const struct pipeline *p, const struct source *way);
 uint32_t routes_route_of_source(const struct pipeline *p, uint64_t id, struct text topic);
 #define PIPELINE_UNKNOWN_ROUTE (PIPELINE_INJECTED - 1)
 #define PIPELINE_NO_ROUTE (PIPELINE_INJECTED - 2)          /* nobody wants it any more */

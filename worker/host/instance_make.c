@@ -295,6 +295,24 @@ static void make_sessions(const struct making *m)
     }
     free(keys);
 }
+/* A session at a broker that the program reads no more belongs to the connector of its name: that has another address now. */
+static uint32_t origin_of(const struct instance *instance, const struct lane *lane)
+{
+    uint32_t origin = lane->broker;
+    for (const struct lane *other = instance->lanes, *end = other + instance->lanes_count; other < end; other++) {
+        if (other->filters_count == 0) continue;
+        if (other->broker == lane->broker) return lane->broker;
+        if (strcmp(other->name, lane->name) == 0) origin = other->broker;
+    }
+    return origin;
+}
+static void tell_origins(struct instance *instance)
+{
+    uint32_t *origins = mem_zalloc_array(instance->lanes_count + 1, sizeof *origins);
+    for (uint32_t i = 0; i < instance->lanes_count; i++) origins[i] = origin_of(instance, &instance->lanes[i]);
+    pipeline_set_origins(instance->pipeline, origins, instance->lanes_count);
+    free(origins);
+}
 uint64_t instance_sessions_lost(const struct instance *instance)
 {
     uint64_t sum = 0;
@@ -367,6 +385,7 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
         for (uint32_t i = 0; i < from->filters_count; i++) lane_give_up(lane, from->filters[i].filter);
         for (uint32_t i = 0; i < from->former_filters_count; i++) lane_give_up(lane, from->former_filters[i]);
     }
+    tell_origins(next);
 }
 
 /* ---- dead letters -------------------------------------------------------------------------------------------------------- */
@@ -492,6 +511,7 @@ int instance_create(struct instance **out, const struct instance_spec *spec, str
     if (rc == 0) rc = make_filters(&making);
     if (rc == 0) rc = make_dead_letters(&making);
     if (rc == 0) make_sessions(&making);
+    if (rc == 0) tell_origins(instance);
     if (rc == 0) count_qos_2_sinks(instance);
     if (rc == 0) make_disk(instance, spec);
     const char *lack = rc == 0 ? cut_make(instance, &spec->spec->cut) : NULL;

@@ -110,6 +110,61 @@ TEST_EACH_CLIENT(what_waits_for_filters_that_crossed_comes_once_when_one_of_them
     check_waiting(OF_MQ "stream Y = Ev.from(mq, topic: \"in/+/2\").to(mq, topic: \"y\")\n"
                         "stream E = Ev.where(true).to(mq, topic: \"x\")\n", 10);
 }
+/* Five events wait at the broker of mq while `before` gives way to `next`, and a later one behind them. Sink is another broker. */
+static void check_two_brokers(const char *before, const char *next, unsigned expected)
+{
+    struct scene scene;
+    struct broker other = { 0 };
+    scene_open(&scene, NULL, "x");
+    broker_start(&other);
+    scene.start.sink = &other;
+    CHECK(run(&scene, before));
+    scene.start.former = before;
+    CHECK(host_stop(scene.rig.host, "p1", scene.start.epoch, false) && rig_until_state(&scene.rig, RUN_STOPPED));
+    for (int i = 0; i < 5; i++) CHECK(peer_publish(&scene.in, "in/a/1", "{\"event_type\":\"Ev\",\"ts\":1000}"));
+    CHECK(peer_publish(&scene.in, "in/a/1", "{\"event_type\":\"Ev\",\"ts\":9000,\"is_last\":true}"));
+    CHECK(run(&scene, next));
+    CHECK_INT(count(&scene, "x", expected), expected);
+    scene_close(&scene);
+    broker_end(&other);
+}
+#define FROM(name, connector, filter, more) "stream " name " = Ev.from(" connector ", topic: \"" filter "\"" more ").to(mq, topic: \"x\")\n"
+#define OF_BOTH FROM("C", "mq", "c", "") FROM("Y", "sink", "in/a/+", ", qos: 0")
+TEST_EACH_CLIENT(what_waits_at_one_broker_does_not_come_to_the_streams_of_another)
+{
+    check_two_brokers(OF_MQ OF_BOTH, OF_BOTH, 0);
+    check_two_brokers(OF_MQ FROM("Y", "sink", "in/b", ""), FROM("Y", "sink", "in/#", ""), 0);
+    check_two_brokers(OF_MQ, OF_MQ FROM("Y", "sink", "in/a/+", ""), 6);
+}
+TEST_EACH_CLIENT(what_waits_at_the_former_address_of_a_connector_comes_to_its_streams)
+{
+    const char *source = "stream X = Ev.from(mq, topic: \"in/a/+\").to(sink, topic: \"x\")\n" FROM("Y", "sink", "in/b", "");
+    struct scene scene;
+    struct broker first = { 0 }, second = { 0 };
+    struct peer in;
+    scene_open(&scene, NULL, "x");
+    broker_start(&first);
+    broker_start(&second);
+    scene.start.broker = &first;
+    CHECK(run(&scene, source) && host_stop(scene.rig.host, "p1", scene.start.epoch, false) && rig_until_state(&scene.rig, RUN_STOPPED));
+    CHECK(peer_connect(&in, &first, "t-in") && peer_publish(&in, "in/a/1", "{}"));
+    scene.start.broker = &second;
+    scene.start.former = source;
+    scene.start.former_broker = &first;
+    CHECK(run(&scene, source));
+    CHECK_INT(count(&scene, "x", 1), 1);
+    peer_close(&in);
+    scene_close(&scene);
+    broker_end(&first);
+    broker_end(&second);
+}
+#define TIMED ", time: ts, allowed_lateness: 1s"
+#define TIMED_X FROM("X", "mq", "in/a/+", TIMED)
+TEST_EACH_CLIENT(what_waits_in_a_former_session_may_wait_for_its_time_too)
+{
+    check_two_brokers(TIMED_X, TIMED_X FROM("Y", "sink", "in/a/+", TIMED), 5);
+    check_two_brokers(TIMED_X, TIMED_X FROM("Y", "mq", "in/+/1", TIMED) "stream E = Ev.where(true).to(mq, topic: \"x\")\n", 15);
+}
 /* Sessions come and go with the programs; x gets every event that is published meanwhile. */
 static void check_updates(const char *version)
 {

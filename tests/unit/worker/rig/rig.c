@@ -141,7 +141,15 @@ int rig_start(struct rig *rig, const struct rig_start *start)
     struct connector_def connectors[] = {
         { .name = "mq", .type = "mqtt", .params = params, .params_count = count },
         { .name = "sink", .type = "mqtt", .params = sink_params, .params_count = sink_count } };
-    struct run_former former = { .source = start->former, .connectors = connectors, .connectors_count = start->sink == NULL ? 1 : 2,
+    char former_port[8];
+    struct named_text former_params[ARRAY_COUNT(params)];
+    struct connector_def former_connectors[] = { connectors[0], connectors[1] };
+    if (start->former_broker != NULL) {
+        (void)snprintf(former_port, sizeof former_port, "%u", start->former_broker->port);
+        former_connectors[0].params = memcpy(former_params, params, sizeof params);
+        former_params[1] = (struct named_text){ "port", former_port };
+    }
+    struct run_former former = { .source = start->former, .connectors = former_connectors, .connectors_count = start->sink == NULL ? 1 : 2,
                                   .has_run = true };
     struct run_assignment spec = { .pipeline_id = start->id == NULL ? "p1" : start->id,
                               .group = "grp",

@@ -63,6 +63,7 @@ struct rig_start {
     const char *partition_key;           /* NULL: none */
     struct run_cut cut;
     const char *former;                  /* source that ran before; NULL: none, or the host knows */
+    const struct broker *former_broker;  /* of mq then; NULL: the same */
 };
 int rig_start(struct rig *rig, const struct rig_start *start);
 bool rig_inject(struct rig *rig, const char *id, const char *type, const char *fields);
