@@ -78,23 +78,60 @@ static bool has_hidden(const struct client_answer *answer)
     return answer->body != NULL && strstr(answer->body, "***") != NULL;
 }
 
+/* What the coordinator would make of it. A viewer may not ask that, and older ones do not know the question: then *plan stays empty. */
+static int try_connector(struct client *client, const struct spec_item *item, bool is_new, struct client_answer *plan)
+{
+    OWNED(text_builder) path = { 0 };
+    text_append_cstr(&path, is_new ? "/connectors" : "/connectors/");
+    if (!is_new) client_append_segment(&path, item->name);
+    text_append_cstr(&path, "?dry_run=true");
+    int exit_code = client_call(client, is_new ? HTTP_POST : HTTP_PUT, text_builder_cstr(&path), item->body, plan);
+    if (exit_code != EXIT_DONE || client_outcome(plan) == EXIT_DONE) return exit_code;
+    if (plan->status != 403 && strcmp(json_text_or(plan->json, "code", ""), "invalid_parameter") != 0) {
+        spec_item_print_refusal(client, item, plan);
+        return client_outcome(plan);
+    }
+    fprintf(stderr, "perun: connector %s is not checked, and its users are not named: %s\n", item->name,
+            plan->status == 403 ? "that needs an operator's key" : "this coordinator is too old for that");
+    client_answer_free(plan);
+    return EXIT_DONE;
+}
+
+static int compare_names(const void *a, const void *b) { return strcmp(*(const char *const *)a, *(const char *const *)b); }
+
+static void append_users(struct text_builder *out, const struct json *rolled)
+{
+    const char **names = mem_zalloc_array(json_count(rolled) + 1, sizeof *names);
+    size_t count = 0;
+    struct text name;
+    for (const struct json *one = json_first(rolled); one != NULL; one = json_next(one))
+        if (json_as_text(one, &name) == 0) names[count++] = name.data;
+    qsort((void *)names, count, sizeof *names, compare_names);
+    for (size_t i = 0; i < count; i++) text_append_format(out, "  pipeline %s: starts anew with it, and keeps what it remembers\n", names[i]);
+    free((void *)names);
+}
+
 static int diff_connector(struct client *client, const struct spec_item *item, const struct json *wanted, struct diff_sum *sum)
 {
-    OWNED(client_answer) there = { 0 };
+    OWNED(client_answer) there = { 0 }, plan = { 0 };
     OWNED(text_builder) out = { 0 };
     int exit_code = get(client, "/connectors/", item->name, "", &there);
-    if (exit_code != EXIT_DONE) return exit_code;
     bool is_new = there.status == 404;
+    if (exit_code == EXIT_DONE) exit_code = try_connector(client, item, is_new, &plan);
+    if (exit_code != EXIT_DONE) return exit_code;
     if (!is_new) {
         (void)diff_value(json_get(there.json, "connector_type"), json_get(wanted, "connector_type"), "connector_type", "  ", &out);
         (void)diff_value(json_get(there.json, "description"), json_get(wanted, "description"), "description", "  ", &out);
         diff_params(json_get(there.json, "params"), json_get(wanted, "params"), json_text_or(wanted, "connector_type", ""), &out);
     }
+    const struct json *rolled = json_get(plan.json, "rolled_pipelines");
+    if (out.length == 0 && json_count(rolled) > 0) text_append_cstr(&out, "  a password, or an earlier change that was taken back\n");
+    append_users(&out, rolled);
     sum->changes += is_new || out.length > 0;
     sum->new_connectors += is_new;
     sum->changed_connectors += out.length > 0;
-    printf("connector %s: %s%s\n%s", item->name, is_new ? "new" : out.length > 0 ? "changes, and with it the pipelines that use it" : "up to date",
-           has_hidden(&there) ? " (passwords are not compared)" : "", text_builder_cstr(&out));
+    printf("connector %s: %s%s\n%s", item->name, is_new ? "new" : out.length > 0 ? "changes" : "up to date",
+           has_hidden(&there) && json_count(rolled) == 0 ? " (passwords are not compared)" : "", text_builder_cstr(&out));
     return EXIT_DONE;
 }
 

@@ -33,18 +33,18 @@ static const struct connector *connector_of_path(struct request *req)
     return connector;
 }
 
-static void respond_connector(struct request *req, unsigned status, const struct connector *connector)
+static void respond_connector(struct request *req, unsigned status, const struct connector_spec *spec)
 {
     struct json_writer *w = request_json(req);
-    if (status == 201) request_location(req, "connectors", connector->spec.name);
-    view_connector(w, connector);
+    if (status == 201) request_location(req, "connectors", spec->name);
+    connector_spec_write(w, spec, false);
     request_respond_json(req, status);
 }
 
 void api_connector_get(struct request *req)
 {
     const struct connector *connector = connector_of_path(req);
-    if (connector != NULL) respond_connector(req, 200, connector);
+    if (connector != NULL) respond_connector(req, 200, &connector->spec);
 }
 
 /* ---- writing ---- */
@@ -92,7 +92,7 @@ static void on_created(struct request *req, uint64_t index, int result)
     const char *name = req->state;
     (void)index;
     const struct connector *connector = control_connector(backend_control(req->backend), name);
-    if (result == 0 && connector != NULL) respond_connector(req, 201, connector);
+    if (result == 0 && connector != NULL) respond_connector(req, 201, &connector->spec);
     else if (result == ERR_EXISTS) fail_exists(req, name);
     else if (result == 0) fail_deleted(req, name);
     else request_fail_refused(req, result);
@@ -111,9 +111,11 @@ void api_connector_create(struct request *req)
     if (!read_connector(req, NULL, &spec)) return;
     const struct connector *stored = control_connector(backend_control(req->backend), spec.name);
     if (stored != NULL && connector_spec_equal(&stored->spec, &spec)) {
-        respond_connector(req, 200, stored);
+        respond_connector(req, 200, &stored->spec);
     } else if (stored != NULL) {
         fail_exists(req, spec.name);
+    } else if (req->is_dry_run) {
+        respond_connector(req, 200, &spec);
     } else {
         req->state = request_copy(req, spec.name);
         struct command *command = put_command(req, &spec, false);
@@ -162,10 +164,10 @@ static void put_trouble(struct json_writer *w, const char *name, const struct in
     json_end_object(w);
 }
 
-static void respond_rolled(struct request *req, const struct rolled *roll, const struct connector *connector)
+static void respond_rolled(struct request *req, const struct rolled *roll, const struct connector_spec *spec)
 {
     struct json_writer *w = request_json(req);
-    view_connector(w, connector);
+    connector_spec_write(w, spec, false);
     w->out->length--;                                         /* the closing brace: one more member follows */
     text_append_cstr(w->out, ",");
     *w = json_writer_of(w->out);
@@ -173,7 +175,8 @@ static void respond_rolled(struct request *req, const struct rolled *roll, const
     for (uint32_t i = 0; i < roll->count; i++) json_put_cstr(w, roll->rolled[i]);
     json_end_array(w);
     json_field_array(w, "not_running");
-    for (uint32_t i = 0; i < roll->count; i++) put_trouble(w, roll->rolled[i], control_instance(backend_control(req->backend), roll->ids[i]));
+    for (uint32_t i = 0; i < roll->count && !req->is_dry_run; i++)
+        put_trouble(w, roll->rolled[i], control_instance(backend_control(req->backend), roll->ids[i]));
     json_end_array(w);
     text_append_char(w->out, '}');
     request_respond_json(req, 200);
@@ -197,7 +200,7 @@ static bool poll_rolled(struct request *req, bool is_late)
         if (instance == NULL) continue;
         if (instance->roll != ROLL_NONE || instance->status == INSTANCE_DEPLOYING || instance->status == INSTANCE_MIGRATING) return false;
     }
-    respond_rolled(req, roll, connector);
+    respond_rolled(req, roll, &connector->spec);
     return true;
 }
 
@@ -222,7 +225,7 @@ void api_connector_put(struct request *req)
     roll->wait_ms = wait_ms;
     bool is_stored = connector_spec_equal(&stored->spec, &spec);
     find_rolled(req, is_stored, roll);
-    if (is_stored && roll->count == 0) respond_rolled(req, roll, stored);
+    if (req->is_dry_run || (is_stored && roll->count == 0)) respond_rolled(req, roll, &spec);
     else request_propose(req, put_command(req, &spec, true), on_replaced);
 }
 

@@ -6,6 +6,7 @@ import pytest
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import wait_until
+from tests.process import state_test
 from tests.process.cli_test import perun, write_specs
 from tests.process.conftest import filter_program
 
@@ -39,8 +40,9 @@ def test_what_apply_would_change_is_said_and_nothing_changes(single, tmp_path):
     change(spec, group=lambda g: g["pipelines"].append({"name": "more", "source": program, "replicas": 2}))
     change(spec, group=lambda g: g["pipelines"][0].update(worker_selector={"zone": "a"}), connector=lambda c: c["params"].update(keepalive="30"))
     old, new = (text.rstrip("\n") for text in (program, program.replace("50.0", "60.0")))
-    wanted = f"""connector mq: changes, and with it the pipelines that use it
+    wanted = f"""connector mq: changes
   keepalive: none -> 30
+  pipeline plant/hot: starts anew with it, and keeps what it remembers
 group plant: changes
   pipeline hot: changes, and waits for a worker that fits
     - {old}
@@ -60,6 +62,30 @@ group plant: changes
     change(spec, group=lambda g: g.update(pipelines=[{"name": "broken", "source": "stream A = B.frm(mq)"}]))
     done = perun(single, "diff", "-f", spec)
     assert done.returncode == 1 and "did you mean `from`" in done.stderr, done
+
+
+def test_a_connector_is_checked_and_its_users_are_named_also_those_of_other_files(single, tmp_path):
+    spec = write_specs(tmp_path, single)
+    change(spec, connector=lambda c: c["params"].update(pasword="x"))
+    done = perun(single, "diff", "-f", spec)
+    assert done.returncode == 1 and "did you mean" in done.stderr and "connector mq" not in done.stdout, done
+    change(spec, connector=lambda c: c["params"].update(username="u", password=c["params"].pop("pasword")))
+    assert perun(single, "apply", "--dry-run", "-f", spec).returncode == 0 and single.api().get("connectors/mq").status == 404
+    assert perun(single, "apply", "-f", spec).returncode == 0
+    pipelines = [{"name": "p", "source": filter_program("in/1", "out/1"), "replicas": 2}, {"name": "apart", "source": "stream A = B.where(x > 1)"}]
+    assert single.api().post("pipeline-groups", {"name": "other", "pipelines": pipelines}).status == 201
+    before = single.placements()
+
+    change(spec, connector=lambda c: c["params"].update(password="an0ther"))
+    users = "".join(f"  pipeline {name}: starts anew with it, and keeps what it remembers\n" for name in ("other/p#0", "other/p#1", "plant/hot"))
+    for _ in range(2):                   # the first one has changed nothing
+        done = perun(single, "diff", "-f", spec)
+        assert (done.returncode, done.stdout) == (6, f"connector mq: changes\n  a password, or an earlier change that was taken back\n{users}"
+                                                     "group plant: up to date\n"), done
+    assert single.placements() == before
+    change(spec, connector=lambda c: c["params"].update(keepalive="soon"))
+    done = perun(single, "diff", "-f", spec)
+    assert done.returncode == 1 and "keepalive" in done.stderr, done
 
 
 def test_passwords_are_never_shown_and_what_begins_anew_is_named(single, tmp_path):
@@ -180,7 +206,7 @@ def test_only_what_apply_changes_is_a_difference(single, tmp_path):
     done = perun(single, "diff", "-f", path)
     assert (done.returncode, done.stdout) == (0, "connector mq: up to date (passwords are not compared)\ngroup g: up to date\n"), done
     for change, said in ((lambda: group["pipelines"].reverse(), "another order"), (lambda: group["pipelines"][0].update(source=source.rstrip()), "the end of its last line"),
-                         (lambda: connector["params"].update(user="u", url="mqtt://u:S3CRET@localhost"), "mqtt://")):
+                         (lambda: connector.update(params={"url": "mqtt://u:S3CRET@localhost"}), "mqtt://")):
         change()
         path.write_text(json.dumps({"connectors": [connector], "groups": [group]}))
         done = perun(single, "diff", "-f", path)
@@ -215,3 +241,19 @@ def test_no_state_is_promised_where_replicas_change_together_with_a_connector(si
     assert "; its streams keep what they remember\n" in perun(single, "diff", "-f", spec).stdout
     change(spec, connector=lambda c: c["params"].update(client="paho"))
     assert "; what it remembers may be lost: apply the connectors first, and ask again\n" in perun(single, "diff", "-f", spec).stdout
+
+
+def test_what_is_remembered_is_kept_with_another_connector_as_announced_and_a_viewer_is_told_what_is_left_out(tmp_path):
+    (tmp_path / "keys").write_text('{"keys":[{"key":"boss","role":"admin"},{"key":"look","role":"viewer"}]}')
+    with Cluster(coordinators=1, workers=1, key="boss", coordinator_flags=["--api-keys", str(tmp_path / "keys")]) as cluster:
+        state_test.deploy(cluster)
+        results, source = state_test.Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]).publish(7)
+        assert results.wait_distinct(1)
+        connector, path = cluster.api().get("connectors/mq").json, tmp_path / "x.json"
+        connector["params"]["keepalive"] = "30"
+        path.write_text(json.dumps({"connectors": [connector]}))
+        done = perun(cluster, "diff", "-f", path, "--api-key", "look")
+        assert (done.returncode, done.stdout) == (6, "connector mq: changes\n  keepalive: none -> 30\n") and "needs an operator's key" in done.stderr, done
+        assert "g/p: starts anew with it, and keeps what it remembers" in perun(cluster, "diff", "-f", path, "--api-key", "boss").stdout
+        assert perun(cluster, "apply", "-f", path, "--api-key", "boss").returncode == 0
+        assert state_test.finish(source.publish(13), results) == results.results and cluster.events_of("state_lost") == []
