@@ -236,6 +236,8 @@ static void print_sum(const struct trace *trace, bool is_running)
     printf("%" PRIu64 " inputs in %" PRIu64 " s, %" PRIu64 " shown%s\n", sum->inputs, (clock_monotonic_ms() - trace->began_ms + 500) / 1000, trace->shown,
            text_builder_cstr(&fates));
     if (sum->inputs == 0 && is_running) puts("nothing came: does anybody publish on the topics that stand in `.from`?");
+    if (trace->shown == 0 && trace->options->line > 0)
+        printf("none of the sample ended or waits in line %" PRIu64 ": does an operator begin there?\n", trace->options->line);
     trace_sum_each_reason(sum, print_harmless);
     if (sum->explained < sum->inputs && sum->rules.count > 0) printf("the reasons are of a sample of %" PRIu64 " inputs\n", sum->explained);
     say_left_out(trace, stdout);

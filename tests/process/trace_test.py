@@ -247,6 +247,15 @@ def test_an_input_counts_once_among_replicas_and_a_result_that_is_stopped_is_not
         source.close()
 
 
+def test_a_line_at_which_nothing_ends_is_named():
+    with Cluster(coordinators=1, workers=1) as cluster:
+        deploy(cluster, FILTER)
+        with Tracing(cluster, "g", "p", "--operator", "99") as trace:
+            trace.lines(1)
+            ended = trace.end()
+        assert "none of the sample ended or waits in line 99: does an operator begin there?" in ended, ended
+
+
 def test_it_takes_little_of_a_busy_pipeline_and_ends_by_itself():
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, FILTER)
