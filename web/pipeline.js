@@ -34,7 +34,7 @@ function siblings(p) {
   const all = replicas(p.group, p.base);
   const one = r => html`<a href="#/p/${encodeURIComponent(r.group)}/${encodeURIComponent(r.name)}" ${r === p ? html`aria-current="page"` : ''}>
     ${icon(r.state, WORDS[r.state])} ${r.name} on ${r.worker_id || 'no worker'}, ${rate(r.inRate)}/s</a>`;
-  return all.length < 2 ? '' : html`<p class="facts" id="replicas"><span>All <b>${all.length}</b> replicas: <b>${count(total(all, 'in'))}</b> in,
+  return all.length < 2 ? '' : html`<p class="facts" id="replicas"><span>All <b>${all.length}</b> replicas: <b>${count(total(all, 'in'))}</b> in (each counts all that it reads),
     <b>${count(total(all, 'out'))}</b> out</span>${all.map(one)}</p>`;
 }
 
