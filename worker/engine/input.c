@@ -7,7 +7,7 @@ const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = { "malforme
 /* ---- sources ---- */
 static inline void catch_up(struct pipeline *p, uint64_t now_ms)
 {
-    if ((int64_t)now_ms >= p->due_ms) pipeline_advance(p, now_ms);
+    if (UNLIKELY((int64_t)now_ms >= p->due_ms)) pipeline_advance(p, now_ms);
 }
 
 static inline void begin_input(struct pipeline *p, uint64_t now_ms, struct pipeline_result *result)
@@ -87,7 +87,7 @@ __attribute__((noinline)) static struct route *search_route(struct pipeline *p, 
 
 static inline struct route *find_route(struct pipeline *p, struct text type)
 {
-    return p->last_route != NULL && text_equal_short(p->last_route->type, type) ? p->last_route : search_route(p, type);
+    return LIKELY(p->last_route != NULL && text_equal_short(p->last_route->type, type)) ? p->last_route : search_route(p, type);
 }
 
 static inline bool takes(const struct feed *feed)
@@ -98,7 +98,7 @@ static inline bool takes(const struct feed *feed)
 /* False if the feed does not take what came through these sources. */
 static inline bool deliver_to(struct pipeline *p, const struct event *event, const struct feed *feed)
 {
-    if (!takes(feed)) return false;
+    if (UNLIKELY(!takes(feed))) return false;
     stream_begin(p, feed->stream);
     p->input = feed->at;
     if (UNLIKELY(feed->input != NULL) && !stream_input_takes(p, feed->stream, feed->input, event)) {
@@ -145,7 +145,7 @@ static inline void count_input(struct pipeline *p, struct route *route)
 {
     count(&route->events, 1);
     for (struct source **source = p->counted, **end = source + p->counted_count; source != end; source++)
-        if (&p->routes[(*source)->type] == route) count(&(*source)->events_out, 1);
+        if (LIKELY(&p->routes[(*source)->type] == route)) count(&(*source)->events_out, 1);
 }
 
 static inline void deliver(struct pipeline *p, struct event *event, struct route *route, struct pipeline_result *result)
@@ -399,7 +399,7 @@ __attribute__((noinline)) static void take_timed(struct pipeline *p, const struc
 }
 
 /* `source` is the event in `payload`, which it is published as. */
-static inline void read_original(struct pipeline *p, struct text source, struct text payload, struct pipeline_result *result)
+__attribute__((always_inline)) static inline void read_original(struct pipeline *p, struct text source, struct text payload, struct pipeline_result *result)
 {
     enum scan_status status = scan_event(p->keys, source, &p->original.scan, p->values);
     if (UNLIKELY(status != SCAN_OK)) {
@@ -407,7 +407,7 @@ static inline void read_original(struct pipeline *p, struct text source, struct 
         return;
     }
     if (UNLIKELY(p->sequence_field != PROGRAM_NONE)) read_number(p, result);
-    if (p->is_shared && !is_partition_ours(p, true)) {
+    if (UNLIKELY(p->is_shared) && !is_partition_ours(p, true)) {
         if (p->event_time != NULL) see_time(p, &(struct arrival){ .source = source, .payload = payload });
         leave_to_another(p, result);
         return;
@@ -469,7 +469,7 @@ void pipeline_input(struct pipeline *p, uint32_t route, struct text topic, struc
     catch_up(p, now_ms);
     begin_input(p, now_ms, result);
     if (route == PIPELINE_INJECTED) topic = text_slice(NULL, 0);
-    if (input_match(p, route, topic)) {
+    if (LIKELY(input_match(p, route, topic))) {
         if (UNLIKELY(p->has_own_rules)) read_for_each(p, source, result);
         else read_original(p, source, source, result);
     }

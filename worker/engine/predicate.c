@@ -148,16 +148,19 @@ void predicate_set_free(struct predicate_set *set)
     free(set);
 }
 
+__attribute__((noinline)) static bool any_is_within(struct vm *vm, const struct predicate_test *test)
+{
+    return predicate_is_within(test, event_path(&vm->work, vm->event, vm->program, test->path));
+}
 /* What most conditions ask for is a number that stands in the message, and nobody has read it yet. */
 __attribute__((noinline)) static bool range_is_true(struct vm *vm, const struct predicate_test *test)
 {
     const struct event *event = vm->event;
-    const struct scan_value *found = event->kind == EVENT_BUILT || test->field == PROGRAM_NONE ? NULL : &event->values[test->field];
-    if (found == NULL || found->kind != SCAN_NUMBER)
-        return predicate_is_within(test, event_path(&vm->work, event, vm->program, test->path));
     struct number_short simple;
-    if (!number_read_short(found->text, &simple)) return predicate_is_within(test, event_path(&vm->work, event, vm->program, test->path));
-    if (test->is_path_shared) {
+    if (UNLIKELY(event->kind == EVENT_BUILT || test->field == PROGRAM_NONE)) return any_is_within(vm, test);
+    const struct scan_value *found = &event->values[test->field];
+    if (UNLIKELY(found->kind != SCAN_NUMBER || !number_read_short(found->text, &simple))) return any_is_within(vm, test);
+    if (UNLIKELY(test->is_path_shared)) {
         struct number number = number_of_short(&simple);
         event->cache[test->path] = (struct value){ .kind = number.kind == NUMBER_INT ? VALUE_INT : VALUE_FLOAT, .integer = number.i };
     }

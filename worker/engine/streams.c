@@ -409,10 +409,11 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
     run_end(p, stream, event);
 }
 
-/* Often there is no operator left: a stream names a source, or ends with a window. */
+/* Often there is no operator left, or only `.to`: a stream names a source, or ends with a window, or is a filter. */
 void stream_run(struct pipeline *p, uint32_t index, uint32_t first, const struct event *event)
 {
     const struct program_stream *stream = &p->program->streams[index];
+    if (first + 1 == stream->operators_count && stream->operators[first].kind == OPERATOR_TO) run_to(p, event, &stream->operators[first++].sink);
     if (first < stream->operators_count) run_operators(p, index, first, event);
     else run_end(p, stream, event);
 }
