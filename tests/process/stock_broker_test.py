@@ -5,6 +5,8 @@ import socket
 import threading
 import time
 
+import pytest
+
 from tests.harness.broker import Broker
 from tests.harness.cluster import binary
 from tests.harness.load import _client
@@ -15,12 +17,12 @@ DELAYED_ACK_S = 0.03
 
 
 @contextlib.contextmanager
-def round_trips(folder, name, setting):
+def round_trips(folder, name, setting, client):
     """A function that sends one event through a broker with this setting and perun, and returns the seconds until it is back."""
     broker, arrived, subscribed = Broker(folder, name=name), queue.Queue(), threading.Event()
     broker.config.write_text(f"listener {broker.port} 127.0.0.1\nallow_anonymous true\nlog_dest stderr\n{setting}\n")
     broker.start()
-    text = f'connector Mq = mqtt(host: "127.0.0.1", port: {broker.port})\nstream S = E.from(Mq, topic: "in").to(Mq, topic: "out")\n'
+    text = f'connector Mq = mqtt(host: "127.0.0.1", port: {broker.port}, client: "{client}")\nstream S = E.from(Mq, topic: "in").to(Mq, topic: "out")\n'
     running = Process(f"run-{name}", [binary(), "run", "-c", text], folder).start()
     running.wait_line("state=running")
     device = _client("device")
@@ -42,8 +44,9 @@ def round_trips(folder, name, setting):
     broker.stop()
 
 
-def test_events_wait_no_longer_than_with_a_broker_that_sends_at_once(tmp_path):
+@pytest.mark.parametrize("client", ["native", "paho"])
+def test_events_wait_no_longer_than_with_a_broker_that_sends_at_once(tmp_path, client):
     """No time is judged, only the two against each other: a busy machine holds up either as often, a delayed acknowledgement always the same one."""
-    with round_trips(tmp_path, "stock", "") as stock, round_trips(tmp_path, "tuned", "set_tcp_nodelay true") as tuned:
+    with round_trips(tmp_path, "stock", "", client) as stock, round_trips(tmp_path, "tuned", "set_tcp_nodelay true", client) as tuned:
         pairs = [[[through(), through()][1] for through in (stock, tuned)] for _ in range(PAIRS)]      # the one behind an answer
     assert sum(slow - quick > DELAYED_ACK_S for slow, quick in pairs) < PAIRS * 3 // 4, pairs

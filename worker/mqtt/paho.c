@@ -6,7 +6,6 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "worker/connector/tcp_link.h"
 #include "worker/mqtt/acceptance.h"
@@ -21,7 +20,6 @@
 #define CLOSE_TICKS 8u                   /* of a close's time-out */
 #define CLOSE_IDLE_TICKS (5u * CLOSE_TICKS)  /* without progress: to the broker the inputs are done with, and what is left is lost */
 #define WHY_MS 1000u                     /* for a broker to say what it has against our certificate */
-#define NODELAY_AFTER_MS 5u              /* one sweep over the descriptors serves many connects */
 
 enum paho_phase {
     PHASE_IDLE,
@@ -43,12 +41,12 @@ struct paho {
     bool is_v5;                          /* of the next attempt */
     bool is_farewell_up;
     bool was_full;
+    bool has_sent;                       /* in this wake-up: that packet acknowledges what has come */
     enum connection_close how;
     uint32_t window;
     struct thread_task wake;
     _Atomic bool is_awake;               /* the wake-up is posted */
-    uv_timer_t timer;                    /* nodelay sweep; bound of a close */
-    uint64_t up_ns;
+    uv_timer_t timer;                    /* until a connection has stood; looks of a drain; bound of a close */
     char *const *former;                 /* to be given up when what is wanted is subscribed; borrowed */
     size_t former_count;
     uint32_t subscription;               /* what the filters of now are known by */
@@ -60,8 +58,6 @@ struct paho {
     unsigned close_idle_ticks;
     bool is_farewell_due;                /* false after an attempt that failed, until the next tick */
 };
-
-static _Atomic uint64_t last_sweep_ns;
 
 static struct paho *paho_of(struct connection *connection)
 {
@@ -107,6 +103,7 @@ static enum paho_send paho_send_one(struct paho *paho, struct outbox_item *item)
         return PAHO_SEND_NEVER;
     }
     enum paho_send sent = paho_link_send(&paho->link, item);
+    paho->has_sent |= sent == PAHO_SENT;
     if (sent == PAHO_SENT) acceptance_on_sent(&paho->acceptance, item, bytes, verdict == ACCEPTANCE_SEND_ALONE, paho_now_ms(paho));
     if (sent == PAHO_SEND_NEVER) paho_refused(paho, item, "the client library does not take it");
     return sent;
@@ -155,14 +152,6 @@ static void on_stood_timer(uv_timer_t *timer)
 {
     paho_wake(container_of(timer, struct paho, timer));
 }
-static void on_nodelay_timer(uv_timer_t *timer)
-{
-    struct paho *paho = container_of(timer, struct paho, timer);
-    if (acceptance_wake_ms(&paho->acceptance) != 0) (void)uv_timer_start(timer, on_stood_timer, ACCEPTANCE_STOOD_MS, 0);
-    if (atomic_load(&last_sweep_ns) > paho->up_ns) return;
-    atomic_store(&last_sweep_ns, clock_monotonic_ns());
-    paho_sockets_set_nodelay();
-}
 static void paho_link_down(struct paho *paho)
 {
     tcp_link_drop(paho->why);
@@ -206,6 +195,7 @@ static void paho_interrupted(struct paho *paho)
 static void paho_on_connected(struct paho *paho, const struct paho_event *event)
 {
     paho_link_settle(&paho->link);
+    paho->link.socket = event->socket;
     paho->window = paho->mqtt.window;
     if (event->receive_max > 0 && event->receive_max < paho->window) paho->window = event->receive_max;
     acceptance_on_up(&paho->acceptance, &event->limits, paho_now_ms(paho));
@@ -217,8 +207,7 @@ static void paho_on_connected(struct paho *paho, const struct paho_event *event)
     paho->phase = PHASE_UP;
     paho->has_subscription_ids = event->has_subscription_ids;
     paho->base.qos_max = event->limits.qos_max;
-    paho->up_ns = clock_monotonic_ns();
-    (void)uv_timer_start(&paho->timer, on_nodelay_timer, NODELAY_AFTER_MS, 0);
+    if (acceptance_wake_ms(&paho->acceptance) != 0) (void)uv_timer_start(&paho->timer, on_stood_timer, ACCEPTANCE_STOOD_MS, 0);
     paho->base.options.events->on_connected(paho->base.options.self, event->has_session);
 }
 static void paho_append_place(const struct paho *paho, struct text_builder *out)
@@ -488,6 +477,7 @@ static void on_wake(struct thread_task *task)
     struct paho *paho = container_of(task, struct paho, wake);
     bool is_last = paho->phase == PHASE_CLOSED;          /* before the events, which may finish the connection and so post the last one */
     atomic_store(&paho->is_awake, is_last);              /* nobody posts another one for what is being freed */
+    paho->has_sent = false;
     paho_drain_events(paho);
     if (is_last) uv_close((uv_handle_t *)&paho->timer, on_timer_closed);
     if (paho->phase == PHASE_CLOSED) return;
@@ -497,6 +487,7 @@ static void on_wake(struct thread_task *task)
         paho->base.options.events->on_room(paho->base.options.self);
     }
     paho_drain_messages(paho);
+    if (!paho->has_sent) paho_link_acknowledge(&paho->link);
     paho_close_step(paho);
 }
 static void on_drain_timer(uv_timer_t *timer)

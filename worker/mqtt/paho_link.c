@@ -4,13 +4,12 @@
  * - destroying a handle walks a list that a send on another thread may change, so our calls into it exclude each other;
  * - a message of QoS 2 is handed over when it comes with MQTT 5, but with 3.1.1 only after it was acknowledged: a connection that ends
  *   between the two would lose it, so there inputs come at QoS 1;
+ * - it tells nobody its sockets but in its trace, and leaves Nagle's algorithm on, so we read the trace while a connection is being made;
  * - reused handles keep half of their state over a reconnect, so every attempt gets a new one and we own what is to be sent again. */
 #include "worker/mqtt/paho_link.h"
 
 #include <MQTTAsync.h>
 #include <arpa/inet.h>
-#include <dirent.h>
-#include <fcntl.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <poll.h>
@@ -43,17 +42,20 @@ static pthread_mutex_t waker_lock = PTHREAD_MUTEX_INITIALIZER;       /* of waker
 static pthread_cond_t waker_changed = PTHREAD_COND_INITIALIZER;
 static unsigned waker_attempts;
 
-/* Between begin and end the receive thread is woken every other millisecond. Any thread. */
+/* Between begin and end the receive thread is woken every other millisecond, and the library traces packets (see on_trace). Any thread. */
 static void waker_begin(void)
 {
     (void)pthread_mutex_lock(&waker_lock);
-    if (waker_attempts++ == 0) (void)pthread_cond_signal(&waker_changed);
+    if (waker_attempts++ == 0) {
+        MQTTAsync_setTraceLevel(MQTTASYNC_TRACE_PROTOCOL);
+        (void)pthread_cond_signal(&waker_changed);
+    }
     (void)pthread_mutex_unlock(&waker_lock);
 }
 static void waker_end(void)
 {
     (void)pthread_mutex_lock(&waker_lock);
-    waker_attempts--;
+    if (--waker_attempts == 0) MQTTAsync_setTraceLevel(MQTTASYNC_TRACE_FATAL);
     (void)pthread_mutex_unlock(&waker_lock);
 }
 static void waker_pause(void)
@@ -180,9 +182,29 @@ static void on_disconnect_packet(void *context, MQTTProperties *properties, enum
     (void)properties;
     push_event(context, &(struct paho_event){ .kind = PAHO_LOST, .code = (int)reason });
 }
+static _Thread_local int connack_socket = -1;
+
+/* "DATE TIME SOCKET CLIENT <- CONNACK rc: 0" comes just before on_connected, on the same thread. */
+static void on_trace(enum MQTTASYNC_TRACE_LEVELS level, char *line)
+{
+    (void)level;
+    if (strstr(line, " <- CONNACK ") != NULL && sscanf(line, "%*s %*s %9d", &connack_socket) != 1) connack_socket = -1;
+}
+static void socket_switch_on(int socket, int option)
+{
+    if (socket >= 0) (void)setsockopt(socket, IPPROTO_TCP, option, &(int){ 1 }, sizeof(int));
+}
+static int connack_socket_without_delay(void)
+{
+    int socket = connack_socket;
+    connack_socket = -1;
+    socket_switch_on(socket, TCP_NODELAY);
+    return socket;
+}
 static void on_connected(void *context, MQTTAsync_successData *data)
 {
-    push_event(context, &(struct paho_event){ .kind = PAHO_CONNECTED, .has_session = data->alt.connect.sessionPresent != 0,
+    push_event(context, &(struct paho_event){ .kind = PAHO_CONNECTED, .socket = connack_socket_without_delay(),
+                                              .has_session = data->alt.connect.sessionPresent != 0,
                                               .limits = { UINT32_MAX, 2, true, false } });
 }
 static uint32_t property_of(MQTTProperties *properties, enum MQTTPropertyCodes code, uint32_t fallback)
@@ -193,6 +215,7 @@ static void on_connected5(void *context, MQTTAsync_successData5 *data)
 {
     push_event(context,
                &(struct paho_event){ .kind = PAHO_CONNECTED,
+                                     .socket = connack_socket_without_delay(),
                                      .has_session = data->alt.connect.sessionPresent != 0,
                                      .has_subscription_ids = property_of(&data->properties, MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIERS_AVAILABLE, 1) != 0,
                                      .receive_max = property_of(&data->properties, MQTTPROPERTY_CODE_RECEIVE_MAXIMUM, 0),
@@ -305,7 +328,7 @@ static void on_idle_lost(void *context, char *cause)
 /* ---- the data thread ----------------------------------------------------------------------------------------------------- */
 void paho_link_init(struct paho_link *link, struct connection_stats *stats, uint32_t window, void (*wake)(struct paho_link *link))
 {
-    *link = (struct paho_link){ .slots_count = window, .slot_free = SLOT_NONE, .stats = stats, .wake = wake };
+    *link = (struct paho_link){ .socket = -1, .slots_count = window, .slot_free = SLOT_NONE, .stats = stats, .wake = wake };
     paho_queue_init(&link->messages);
     paho_queue_init(&link->events);
 }
@@ -322,6 +345,7 @@ static void idle_handle_open(void)
     MQTTAsync_connectOptions connect = MQTTAsync_connectOptions_initializer;
     char uri[64];
     if (idle_handle != NULL) return;
+    MQTTAsync_setTraceCallback(on_trace);
     uint16_t port = waker_start();
     (void)snprintf(uri, sizeof uri, "tcp://127.0.0.1:%u", port == 0 ? 1 : port);
     options.MQTTVersion = connect.MQTTVersion = MQTTVERSION_3_1_1;
@@ -429,7 +453,12 @@ void paho_link_destroy(struct paho_link *link)
     MQTTAsync_destroy(&link->handle);
     (void)pthread_mutex_unlock(&calls_lock);
     link->handle = NULL;
+    link->socket = -1;
     link->generation++;
+}
+void paho_link_acknowledge(const struct paho_link *link)
+{
+    socket_switch_on(link->socket, TCP_QUICKACK);        /* the library may have closed it just now: no socket takes harm from this */
 }
 int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count, uint32_t subscription)
 {
@@ -521,31 +550,4 @@ enum paho_send paho_link_send(struct paho_link *link, const struct outbox_item *
     link->slot_free = slot->next_free;
     slot->position = item->position;
     return PAHO_SENT;
-}
-
-/* ---- TCP_NODELAY --------------------------------------------------------------------------------------------------------- */
-static void socket_set_nodelay(int fd)
-{
-    int value = 0, one = 1;
-    socklen_t length = sizeof value;
-    if (getsockopt(fd, SOL_SOCKET, SO_PROTOCOL, &value, &length) != 0 || value != IPPROTO_TCP) return;
-    length = sizeof value;
-    if (getsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &value, &length) != 0 || value != 0) return;
-    (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
-}
-/* Not opendir: libuv closes sockets behind the back of ThreadSanitizer, which then takes the new descriptor for the old socket of its number. */
-void paho_sockets_set_nodelay(void)
-{
-    int list = open("/proc/self/fd", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (list < 0) return;
-    DIR *directory = fdopendir(list);
-    if (directory == NULL) {
-        (void)close(list);
-        return;
-    }
-    for (struct dirent *entry; (entry = readdir(directory)) != NULL;) {
-        uint64_t fd;
-        if (text_parse_u64(text_of(entry->d_name), INT32_MAX, &fd) == 0) socket_set_nodelay((int)fd);
-    }
-    (void)closedir(directory);
 }

@@ -12,7 +12,7 @@
 #include "worker/mqtt/paho_queue.h"
 
 enum paho_kind {
-    PAHO_CONNECTED,                      /* has_session, receive_max, limits, has_subscription_ids */
+    PAHO_CONNECTED,                      /* socket, has_session, receive_max, limits, has_subscription_ids */
     PAHO_CONNECT_FAILED,                 /* code, text */
     PAHO_LOST,                           /* code: reason of a DISCONNECT packet, 0 if the connection just ended */
     PAHO_SUBSCRIBED,                     /* code: 0, or the reason of the first refused filter; filter: which one */
@@ -24,6 +24,7 @@ struct paho_event {
     enum paho_kind kind;
     uint32_t generation;                 /* of the handle it came from; older than the link's: stale */
     int code;
+    int socket;
     uint32_t slot;
     uint32_t filter;
     uint32_t receive_max;                /* 0: not said */
@@ -48,6 +49,7 @@ struct paho_slot {                       /* what a publication under way is know
 };
 struct paho_link {
     void *handle;                        /* MQTTAsync, or NULL */
+    int socket;                          /* of the handle, as PAHO_CONNECTED told it; -1: not known */
     uint32_t generation;                 /* changes only while there is no handle */
     bool is_v5;                          /* of this handle */
     bool is_attempting;                  /* from paho_link_connect to paho_link_settle */
@@ -74,6 +76,8 @@ void paho_link_connect(struct paho_link *link, const struct paho_connect *connec
 void paho_link_settle(struct paho_link *link);           /* the attempt has ended, well or badly */
 /* Sends DISCONNECT if there is a connection. No callback comes after this; what they left in the queues stays. */
 void paho_link_destroy(struct paho_link *link);
+/* TCP acknowledges at once what has come: see link_acknowledge of tcp_link.c. */
+void paho_link_acknowledge(const struct paho_link *link);
 /* `subscription`: identifier, 0: none. 0, or a code of paho; then PAHO_SUBSCRIBED will not come. */
 MUST_CHECK int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count, uint32_t subscription);
 /* 0, and PAHO_UNSUBSCRIBED follows unless the connection ends; or a code of paho. */
@@ -83,5 +87,3 @@ enum paho_send paho_link_send(struct paho_link *link, const struct outbox_item *
 /* Gives the slot back; returns the position of its publication. */
 uint64_t paho_link_slot_take(struct paho_link *link, uint32_t slot);
 void paho_link_slots_reset(struct paho_link *link);      /* after paho_link_destroy */
-/* paho has no way to switch Nagle's delay off, and it costs a millisecond a message: this does it for every TCP socket of the process. */
-void paho_sockets_set_nodelay(void);
