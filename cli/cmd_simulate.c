@@ -307,7 +307,7 @@ static void count_unused(const struct simulation *s, struct unused *unused, cons
 {
     if (s->is_follower || unused->count++ > 0) return;
     unused->first = s->events;
-    if (UNLIKELY(result->is_late)) text_append_cstr(&unused->reason, "the clock was past the time that it names");
+    if (result->is_late) text_append_cstr(&unused->reason, "the clock was past the time that it names");
     else explanation_append_cause(result, &unused->reason);
     screen_make_harmless(&unused->reason);
 }
@@ -399,11 +399,9 @@ static void run_line(struct simulation *s, struct arena *arena, const struct evt
 /* Tells the pipeline of the first line of *ahead. */
 static void expect_line(struct simulation *s, struct text *ahead)
 {
-    const char *end = ahead->length == 0 ? NULL : memchr(ahead->data, '\n', ahead->length);
-    struct bytes line = bytes_of(ahead->data, end == NULL ? ahead->length : (size_t)(end + 1 - ahead->data));
-    if (line.length == 0) return;
-    *ahead = text_slice(ahead->data + line.length, ahead->length - line.length);
-    pipeline_prefetch(s->file.pipeline, line);
+    struct text line;
+    (void)text_cut(*ahead, '\n', &line, ahead);
+    if (line.length > 0) pipeline_prefetch(s->file.pipeline, bytes_of(line.data, line.length));
 }
 
 /* The lines of one block, unless a signal comes first. */

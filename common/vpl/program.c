@@ -1,5 +1,7 @@
 #include "common/vpl/program.h"
 
+#include "common/base/mem.h"
+#include "common/base/topic.h"
 #include "common/vpl/check.h"
 #include "common/vpl/emit.h"
 #include "common/vpl/expand.h"
@@ -94,4 +96,60 @@ const char *builtin_name(enum builtin builtin)
 #undef X
     };
     return names[builtin];
+}
+
+/* ---- subscriptions ---- */
+static struct program_subscription subscription_of(const struct program_from *from)
+{
+    return (struct program_subscription){ .connector = from->connector, .filter = from->topic, .share = from->share, .qos = from->qos };
+}
+
+/* A named share stays as it is: the other members count on every filter having its own turns. */
+static bool brings(const struct program_subscription *wide, const struct program_subscription *narrow)
+{
+    if (wide->connector != narrow->connector || !text_equal(wide->share, narrow->share)) return false;
+    return text_equal(wide->filter, narrow->filter) || (wide->share.length == 0 && topic_filter_covers(wide->filter, narrow->filter));
+}
+
+bool program_subscription_brings(const struct program_subscription *subscription, const struct program_from *from)
+{
+    struct program_subscription own = subscription_of(from);
+    return brings(subscription, &own);
+}
+
+/* Returns the new count. */
+static uint32_t subscribe(struct program_subscription *all, uint32_t count, struct program_subscription added)
+{
+    uint32_t at = 0;
+    while (at < count && !(brings(&all[at], &added) && text_equal(all[at].filter, added.filter))) at++;
+    if (at == count || all[at].qos < added.qos) all[at] = added;
+    return count + (at == count);
+}
+
+static bool leave_to_another(struct program_subscription *all, uint32_t count, uint32_t index)
+{
+    for (uint32_t i = 0; i < count; i++) {
+        if (i == index || !brings(&all[i], &all[index])) continue;
+        if (all[i].qos < all[index].qos) all[i].qos = all[index].qos;
+        memmove(&all[index], &all[index + 1], (count - index - 1) * sizeof *all);
+        return true;
+    }
+    return false;
+}
+
+struct program_subscription *program_subscriptions(const struct program *program, uint32_t *count)
+{
+    uint32_t inputs = 0, found = 0;
+    for (uint32_t s = 0; s < program->streams_count; s++) inputs += program->streams[s].inputs_count;
+    struct program_subscription *all = mem_zalloc_array(inputs + 1, sizeof *all);
+    for (uint32_t s = 0; s < program->streams_count; s++)
+        for (uint32_t i = 0; i < program->streams[s].inputs_count; i++) {
+            const struct program_input *input = &program->streams[s].inputs[i];
+            if (input->kind == PROGRAM_INPUT_FROM) found = subscribe(all, found, subscription_of(&input->from));
+        }
+    for (uint32_t i = 0; i < found;)
+        if (leave_to_another(all, found, i)) found--;
+        else i++;
+    *count = found;
+    return all;
 }

@@ -599,6 +599,16 @@ MUST_CHECK int vpl_compile(struct program **out, struct text source, const struc
 void program_free(struct program *program);                   /* NULL allowed */
 bool program_remembers(const struct program_stream *stream);  /* it has operators that remember events */
 
+struct program_subscription {                                 /* what a broker is asked for; borrows from the program */
+    uint32_t connector;
+    struct text filter;                                       /* without "$share/<share>/", which the subscriber adds if share is not empty */
+    struct text share;
+    uint8_t qos;                                              /* the highest of the sources that it brings */
+};
+/* Brokers may send a message once for each subscription that matches it, so what one brings no other asks for. The caller frees the result. */
+struct program_subscription *program_subscriptions(const struct program *program, uint32_t *count);
+bool program_subscription_brings(const struct program_subscription *subscription, const struct program_from *from);
+
 const char *opcode_name(enum opcode opcode);
 const char *builtin_name(enum builtin builtin);
 

@@ -7,7 +7,7 @@
 static void put_connector(struct json_writer *w, const void *item, const struct request *req)
 {
     (void)req;
-    view_connector(w, item);
+    connector_spec_write(w, &((const struct connector *)item)->spec, false);
 }
 
 void api_connectors_list(struct request *req)

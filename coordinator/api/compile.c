@@ -138,39 +138,14 @@ static bool includes_connection(const struct program_connector *a, const struct 
     return text_equal(a->kind, b->kind);
 }
 
-struct subscription {
-    const struct program_from *from;
-    uint8_t qos;                       /* the highest of those that it brings */
-};
-
-static bool brings(const struct program_from *wide, const struct program_from *narrow)
-{
-    if (wide->connector != narrow->connector || !text_equal(wide->share, narrow->share)) return false;
-    return text_equal(wide->topic, narrow->topic) || (wide->share.length == 0 && topic_filter_covers(wide->topic, narrow->topic));
-}
-
-/* Filters inside another are one subscription with it. Returns the new count. */
-static uint32_t subscribe(struct subscription *all, uint32_t count, const struct program_from *from)
-{
-    struct subscription added = { from, from->qos };
-    uint32_t left = 0;
-    for (uint32_t i = 0; i < count; i++) {
-        if (brings(all[i].from, added.from)) added.from = all[i].from;
-        if (!brings(added.from, all[i].from)) all[left++] = all[i];
-        else if (all[i].qos > added.qos) added.qos = all[i].qos;
-    }
-    all[left] = added;
-    return left + 1;
-}
-
 /* Filters that meet have connections of their own. */
-static bool is_one_connection(const struct program *program, const struct subscription *all, uint32_t count)
+static bool is_one_connection(const struct program *program, const struct program_subscription *all, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++) {
-        const struct program_connector *own = &program->connectors[all[i].from->connector], *first = &program->connectors[all[0].from->connector];
+        const struct program_connector *own = &program->connectors[all[i].connector], *first = &program->connectors[all[0].connector];
         if (!includes_connection(own, first) || !includes_connection(first, own)) return false;
         for (uint32_t k = 0; k < i; k++)
-            if (topic_filters_meet(all[k].from->topic, all[i].from->topic)) return false;
+            if (topic_filters_meet(all[k].filter, all[i].filter)) return false;
     }
     return count > 0;
 }
@@ -182,22 +157,16 @@ struct session {                       /* at the broker, by which all inputs of 
 
 static struct session session_of(const struct program *program)
 {
-    OWNED(arena) arena = { 0 };
-    uint32_t inputs = 0, count = 0;
-    bool has_one_order = true;
-    for (uint32_t s = 0; s < program->streams_count; s++) inputs += program->streams[s].inputs_count;
-    struct subscription *all = arena_zalloc(&arena, (inputs + 1) * sizeof *all);
-    for (uint32_t s = 0; s < program->streams_count; s++)
-        for (uint32_t i = 0; i < program->streams[s].inputs_count; i++) {
-            const struct program_input *input = &program->streams[s].inputs[i];
-            if (input->kind != PROGRAM_INPUT_FROM) continue;
-            has_one_order &= input->from.share.length == 0;
-            count = subscribe(all, count, &input->from);
-        }
-    if (!is_one_connection(program, all, count)) return (struct session){ 0 };
-    for (uint32_t i = 0; i < count; i++) has_one_order &= all[i].qos > 0;
-    const struct program_connector *connector = &program->connectors[all[0].from->connector];
-    return (struct session){ connector, has_one_order && keeps_inputs(connector) };
+    uint32_t count;
+    struct program_subscription *all = program_subscriptions(program, &count);
+    struct session session = { 0 };
+    if (is_one_connection(program, all, count)) {
+        session.connector = &program->connectors[all[0].connector];
+        session.has_one_order = keeps_inputs(session.connector);
+        for (uint32_t i = 0; i < count; i++) session.has_one_order &= all[i].qos > 0 && all[i].share.length == 0;
+    }
+    free(all);
+    return session;
 }
 
 /* As far as the programs show it; the workers decide (worker/host/cut.c). Sessions that the update gives up are, as a rule, still being worked off

@@ -317,11 +317,6 @@ void view_topology(struct json_writer *w, const struct control *control)
 }
 
 /* ---- connectors, migrations, history, scaling ---- */
-void view_connector(struct json_writer *w, const struct connector *connector)
-{
-    connector_spec_write(w, &connector->spec, false);
-}
-
 void view_migration(struct json_writer *w, const struct migration *migration, uint64_t wall_ms)
 {
     uint64_t end_ms = migration->finished_at_ms != 0 ? migration->finished_at_ms : wall_ms;

@@ -11,7 +11,6 @@ const char *view_reason(const struct instance *instance);
 void view_group(struct json_writer *w, const struct control *control, const struct group *group);
 /* Members only, of an object that the caller has begun. */
 void view_placement(struct json_writer *w, const struct control *control, const struct instance *instance);
-void view_connector(struct json_writer *w, const struct connector *connector);
 void view_migration(struct json_writer *w, const struct migration *migration, uint64_t wall_ms);
 void view_event(struct json_writer *w, const struct history_event *event);
 void view_topology(struct json_writer *w, const struct control *control);

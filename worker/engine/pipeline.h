@@ -81,15 +81,9 @@ MUST_CHECK int pipeline_create(struct pipeline **out, const struct program *prog
                                struct diag_list *why);
 void pipeline_free(struct pipeline *pipeline);
 
-/* ---- subscriptions: distinct per connector, filter and share, with the highest qos asked for ---- */
-struct pipeline_subscription {
-    uint32_t connector;
-    struct text filter;                      /* without "$share/<share>/", which the subscriber adds if share is not empty */
-    struct text share;
-    uint8_t qos;
-};
-/* Valid until pipeline_free. */
-const struct pipeline_subscription *pipeline_subscriptions(const struct pipeline *pipeline, uint32_t *count);
+/* ---- subscriptions ---- */
+/* program_subscriptions of its program; valid until pipeline_free. */
+const struct program_subscription *pipeline_subscriptions(const struct pipeline *pipeline, uint32_t *count);
 /* A connector's messages may come by several ways, each with a part of its subscriptions. From now on inputs name the way by which they
  * came instead of the connector, and go to the streams of its subscriptions. One that none of these asked for goes to whoever wants its
  * topic: an earlier version of the program had subscribed to it. `broker` is the first of the ways from one broker: where several of them

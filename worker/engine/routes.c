@@ -119,49 +119,7 @@ void routes_close(struct pipeline *p)
 }
 
 /* ---- subscriptions ---- */
-/* Does `wide` bring all that `narrow` asks for? A named share stays as it is: the other members count on every filter having its own turns. */
-static bool subscription_brings(const struct pipeline_subscription *wide, const struct pipeline_subscription *narrow)
-{
-    if (wide->connector != narrow->connector || !text_equal(wide->share, narrow->share)) return false;
-    return text_equal(wide->filter, narrow->filter) || (wide->share.length == 0 && topic_filter_covers(wide->filter, narrow->filter));
-}
-
-/* Brokers may send a message once for each subscription that matches it, so what another one brings is not asked for. */
-static bool leave_to_another(struct pipeline *p, uint32_t index)
-{
-    const struct pipeline_subscription *narrow = &p->subscriptions[index];
-    for (uint32_t i = 0; i < p->subscriptions_count; i++) {
-        struct pipeline_subscription *wide = &p->subscriptions[i];
-        if (i == index || !subscription_brings(wide, narrow)) continue;
-        if (wide->qos < narrow->qos) wide->qos = narrow->qos;
-        p->subscriptions_count--;
-        memmove(&p->subscriptions[index], &p->subscriptions[index + 1], (p->subscriptions_count - index) * sizeof *narrow);
-        return true;
-    }
-    return false;
-}
-
-static void collect_subscriptions(struct pipeline *p)
-{
-    p->subscriptions = mem_zalloc_array(p->sources_count + 1, sizeof *p->subscriptions);
-    for (uint32_t i = 0; i < p->sources_count; i++) {
-        const struct program_from *from = p->sources[i].from;
-        uint32_t at = 0;
-        for (; at < p->subscriptions_count; at++) {
-            const struct pipeline_subscription *known = &p->subscriptions[at];
-            if (known->connector == from->connector && text_equal(known->filter, from->topic) && text_equal(known->share, from->share))
-                break;
-        }
-        struct pipeline_subscription *subscription = &p->subscriptions[at];
-        uint8_t qos = subscription->qos > from->qos ? subscription->qos : from->qos;
-        *subscription = (struct pipeline_subscription){ .connector = from->connector, .filter = from->topic, .share = from->share, .qos = qos };
-        if (at == p->subscriptions_count) p->subscriptions_count++;
-    }
-    for (uint32_t i = 0; i < p->subscriptions_count;)
-        if (!leave_to_another(p, i)) i++;
-}
-
-const struct pipeline_subscription *pipeline_subscriptions(const struct pipeline *p, uint32_t *count)
+const struct program_subscription *pipeline_subscriptions(const struct pipeline *p, uint32_t *count)
 {
     *count = p->subscriptions_count;
     return p->subscriptions;
@@ -169,11 +127,8 @@ const struct pipeline_subscription *pipeline_subscriptions(const struct pipeline
 
 void pipeline_set_route(struct pipeline *p, uint32_t subscription, uint32_t route, uint32_t broker)
 {
-    const struct pipeline_subscription *bringing = &p->subscriptions[subscription];
     for (uint32_t i = 0; i < p->sources_count; i++) {
-        const struct program_from *from = p->sources[i].from;
-        struct pipeline_subscription own = { .connector = from->connector, .filter = from->topic, .share = from->share };
-        if (!subscription_brings(bringing, &own)) continue;
+        if (!program_subscription_brings(&p->subscriptions[subscription], p->sources[i].from)) continue;
         p->sources[i].route = route;
         p->sources[i].broker = broker;
     }
@@ -207,7 +162,7 @@ bool pipeline_is_subscribed(const struct pipeline *p, uint32_t connector, struct
 void routes_open(struct pipeline *p)
 {
     collect_sources(p);
-    collect_subscriptions(p);
+    p->subscriptions = program_subscriptions(p->program, &p->subscriptions_count);
     collect_routes(p);
     collect_feeds(p);
     routes_mark_sources(p, PIPELINE_INJECTED, text_slice(NULL, 0));

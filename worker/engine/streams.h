@@ -101,7 +101,7 @@ struct pipeline {
     struct rest rest;                         /* of the current message */
     struct text_builder value;                /* {"value": payload} */
     struct event original;                    /* the current input, unless it is injected */
-    struct pipeline_subscription *subscriptions;
+    struct program_subscription *subscriptions;
     uint32_t subscriptions_count;
     struct route *routes;                     /* by type */
     struct feed *feeds;                       /* all that take inputs, in declaration order */

@@ -174,7 +174,7 @@ static void append_share(struct text_builder *filter, bool is_one_of_many, const
     if (share.length > 0) text_append_format(filter, "$share/%.*s/", TEXT_ARGS(share));
     else if (is_one_of_many) text_append_format(filter, "$share/perun-%s-%.*s/", spec->group, length, spec->name);
 }
-static bool does_meet(const struct pipeline_subscription *all, const uint32_t *lanes, uint32_t index, uint32_t lane)
+static bool does_meet(const struct program_subscription *all, const uint32_t *lanes, uint32_t index, uint32_t lane)
 {
     for (uint32_t i = 0; i < index; i++)
         if (lanes[i] == lane && topic_filters_meet(all[i].filter, all[index].filter)) return true;
@@ -183,7 +183,7 @@ static bool does_meet(const struct pipeline_subscription *all, const uint32_t *l
 /* Of a message that several subscriptions of a client match, a broker sends one copy or one for each, as it likes (MQTT 3.1.1 and 5, section
  * 3.3.4), and does not always say for which. So no topic matches two filters of a connection: those that meet have connections of their own.
  * PROGRAM_NONE: there would be too many. */
-static uint32_t lane_for(struct instance *instance, const struct pipeline_subscription *all, const uint32_t *lanes, uint32_t index)
+static uint32_t lane_for(struct instance *instance, const struct program_subscription *all, const uint32_t *lanes, uint32_t index)
 {
     uint32_t first = instance->lane_of_connector[all[index].connector], count = 0;
     for (uint32_t i = first; i < instance->lanes_count; i++) {
@@ -201,7 +201,7 @@ static int make_filters(struct making *m)
 {
     struct instance *instance = m->instance;
     uint32_t count;
-    const struct pipeline_subscription *all = pipeline_subscriptions(instance->pipeline, &count);
+    const struct program_subscription *all = pipeline_subscriptions(instance->pipeline, &count);
     uint32_t *lanes = instance->lane_of_subscription = mem_zalloc_array(count + 1, sizeof *lanes);
     int rc = 0;
     for (uint32_t i = 0; i < count && rc == 0; i++) {

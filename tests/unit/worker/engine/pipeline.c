@@ -160,7 +160,7 @@ TEST(equal_filters_are_one_subscription_with_the_highest_qos)
     CHECK(rig_open(&rig, "connector A = mqtt(host: \"a\", topic: \"t\", qos: 0)\nconnector B = mqtt(host: \"b\")\n"
                          "stream S = X.from(A)\nstream T = Y.from(A, topic: \"t\", qos: 1)\nstream U = Y.from(A, topic: \"t\", share: \"g\", qos: 0)\n"
                          "stream V = Z.from(B, topic: \"t\")\n"));
-    const struct pipeline_subscription *all = pipeline_subscriptions(rig.pipeline, &count);
+    const struct program_subscription *all = pipeline_subscriptions(rig.pipeline, &count);
     CHECK_INT(count, 3);
     CHECK(all[0].connector == 0 && all[0].qos == 1 && all[0].share.length == 0);
     CHECK_TEXT(all[1].share, "g");
@@ -177,7 +177,7 @@ TEST(a_filter_inside_another_is_left_to_that_one)
     CHECK(rig_open(&rig, "connector A = mqtt(host: \"a\")\nconnector B = mqtt(host: \"b\")\nstream S = X.from(A, topic: \"t/a\", qos: 1)\n"
                          "stream T = X.from(A, topic: \"t/+\", qos: 0)\nstream U = X.from(A, topic: \"t/#\", qos: 0)\nstream V = X.from(A, topic: \"+/a\")\n"
                          "stream W = X.from(B, topic: \"t/a\")\nstream Y = X.from(A, topic: \"t/a\", share: \"g\")\n"));
-    const struct pipeline_subscription *all = pipeline_subscriptions(rig.pipeline, &count);
+    const struct program_subscription *all = pipeline_subscriptions(rig.pipeline, &count);
     CHECK_INT(count, 4);
     CHECK_TEXT(all[0].filter, "t/#");
     CHECK_INT(all[0].qos, 1);
@@ -352,7 +352,7 @@ static const char *update(struct rig *rig, const char *source)
     pipeline_write_state(rig->pipeline, &state);
     rig_close(rig);
     INVARIANT(rig_open(rig, source));
-    const struct pipeline_subscription *all = pipeline_subscriptions(rig->pipeline, &count);
+    const struct program_subscription *all = pipeline_subscriptions(rig->pipeline, &count);
     for (uint32_t i = 0; i < count; i++) pipeline_set_route(rig->pipeline, i, all[i].connector, all[i].connector);
     INVARIANT(pipeline_read_state(rig->pipeline, bytes_buffer_view(&state), &rig->said) == 0);
     bytes_buffer_free(&state);
