@@ -106,12 +106,6 @@ endforeach()
 
 perun_library(worker_engine worker/engine common_vpl common_json)
 perun_library(coordinator_root coordinator coordinator_api coordinator_sessions raft_log worker_engine)
-if(NOT PERUN_SANITIZE)
-  foreach(hot_path common_json worker_engine)   # aligned: its speed must not depend on what happens to be linked before it
-    # Two words that were just written are not read as one vector: a processor waits long for that.
-    target_compile_options(${hot_path} PRIVATE $<$<CONFIG:Release>:-O3 -fno-tree-slp-vectorize -falign-functions=64 -falign-loops=32>)
-  endforeach()
-endif()
 perun_library(worker_connector worker/connector common_net Threads::Threads)
 perun_library(worker_mqtt worker/mqtt worker_connector ${PAHO_LIBRARY})
 perun_library(worker_host worker/host worker_engine worker_mqtt common_json)
@@ -146,6 +140,22 @@ if(cli_sources)
   set(CPACK_DEBIAN_PACKAGE_CONTROL_EXTRA ${CMAKE_SOURCE_DIR}/deploy/debian/postinst ${CMAKE_SOURCE_DIR}/deploy/debian/prerm
       ${CMAKE_SOURCE_DIR}/deploy/debian/postrm ${CMAKE_SOURCE_DIR}/deploy/debian/conffiles)
   include(CPack)
+endif()
+
+# ---- the hot path --------------------------------------------------------------------------------------------------------
+if(NOT PERUN_SANITIZE AND CMAKE_BUILD_TYPE STREQUAL "Release")
+  # Aligned: its speed must not depend on what happens to be linked before it. Two words that were just written are not read as one vector:
+  # a processor waits long for that.
+  foreach(part common_json worker_engine worker_connector worker_mqtt worker_host)
+    target_compile_options(${part} PRIVATE -O3 -fno-tree-slp-vectorize -falign-functions=64 -falign-loops=32)
+  endforeach()
+  # A message meets dozens of small functions of these, which are optimized together when perun is linked. Other programs take them as they were
+  # compiled: it costs seconds, and the simulator replaces some.
+  foreach(part common_base worker_connector worker_mqtt worker_host)
+    target_compile_options(${part} PRIVATE -flto -ffat-lto-objects)
+  endforeach()
+  target_link_options(perun PRIVATE -flto=auto)
+  add_link_options(-fno-lto)
 endif()
 
 # ---- tests: one executable a folder of tests/unit, named after what it tests ---------------------------------------------

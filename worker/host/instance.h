@@ -289,7 +289,7 @@ void lane_tell_unreleased(const struct lane *lane);      /* to its standby, also
 void lane_on_settled(void *self, uint32_t failed);
 void lane_on_room(void *self);
 void lane_on_left(void *self, const struct connection_publication *publication);
-void instance_publish(struct instance *instance, uint32_t lane_index, const struct connection_publication *publication);
+void instance_publish(struct instance *instance, uint32_t lane_index, struct connection_publication *publication);
 void lane_publish(struct lane *lane, const struct connection_publication *publication);      /* now, whatever is held */
 void lane_release(const struct lane *lane, uint64_t number);         /* connection_class.release */
 void instance_flush(struct instance *instance);

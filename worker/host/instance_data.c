@@ -107,15 +107,14 @@ void lane_publish(struct lane *lane, const struct connection_publication *public
     lane_on_refused(lane, publication, rc == ERR_CLOSED ? "the connection is closed" : "no broker takes such a topic or size");
 }
 /* An output goes by the connection of its input if that is one of its own: then it stands in the stream before the acknowledgement. */
-void instance_publish(struct instance *instance, uint32_t lane_index, const struct connection_publication *publication)
+void instance_publish(struct instance *instance, uint32_t lane_index, struct connection_publication *publication)
 {
     bool is_own = instance->input != NULL && instance->input->first == lane_index;
     struct lane *lane = &instance->lanes[is_own ? instance->input->index : lane_index];
-    struct connection_publication numbered = *publication;
-    if (instance->has_memory) numbered.number = ++lane->made;
-    if (instance->following != NULL) following_keep_output(lane, &numbered);
-    else if (standby_is_holding(instance)) standby_hold_output(lane, &numbered);
-    else lane_publish(lane, &numbered);
+    if (instance->has_memory) publication->number = ++lane->made;
+    if (instance->following != NULL) following_keep_output(lane, publication);
+    else if (standby_is_holding(instance)) standby_hold_output(lane, publication);
+    else lane_publish(lane, publication);
 }
 static void instance_log_line(const struct instance *instance, const struct pipeline_output *output)
 {

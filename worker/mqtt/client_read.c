@@ -220,7 +220,8 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
                                           .is_duplicate = publish->is_duplicate, .has_new_id = c->has_new_ids, .is_retained = publish->is_retained,
                                           .subscription = c->has_subscription_ids ? publish->subscription : c->subscription };
     struct connection_stats *stats = c->base.options.stats;
-    atomic_fetch_add_explicit(&stats->messages_received, 1, memory_order_relaxed);
+    uint64_t received = atomic_load_explicit(&stats->messages_received, memory_order_relaxed);       /* one writer: no locked instruction */
+    atomic_store_explicit(&stats->messages_received, received + 1, memory_order_relaxed);
     if (c->outbox.withheld > 0 && publish->qos > 0) {
         if (publish->is_duplicate) c->settled += outbox_drop_withheld(&c->outbox, publish->id);
         else client_release_withheld(c);
@@ -394,6 +395,24 @@ static void client_pace(struct mqtt_client *c, size_t bytes)
     else if (before > 0) pace_stop(&c->pace, c->taken_ns);
     if (c->pace.gather_bytes != before) client_set_pace(c);
 }
+static void client_take_bytes(struct mqtt_client *c, struct bytes bytes)
+{
+    const struct tcp_link *link = c->link;
+    bool is_direct = c->rx.length == 0 && !c->is_paused;      /* nothing was left over: handled where it lies */
+    if (!is_direct) bytes_buffer_append(&c->rx, bytes.data, bytes.length);
+    if (c->is_paused) return;
+    size_t used = client_take_packets(c, is_direct ? bytes : bytes_buffer_view(&c->rx));
+    if (c->link == link && is_direct) bytes_buffer_append(&c->rx, bytes.data + used, bytes.length - used);
+    else if (c->link == link) bytes_buffer_consume(&c->rx, used);
+}
+/* A full read ends within a packet. Of the next one only the rest of that packet needs to be copied: so many bytes. 0: there is nothing to gain. */
+static size_t client_lacking_bytes(const struct mqtt_client *c, size_t read_bytes)
+{
+    struct mqtt_frame frame;
+    if (c->is_paused || mqtt_frame_read(bytes_buffer_view(&c->rx), &frame) != 0 || frame.body_bytes > KEPT_PACKET_BYTES_MAX) return 0;
+    size_t lacking = frame.head_bytes + frame.body_bytes - c->rx.length;
+    return lacking < read_bytes ? lacking : 0;
+}
 void client_on_bytes(void *self, struct bytes bytes)
 {
     struct mqtt_client *c = self;
@@ -406,13 +425,9 @@ void client_on_bytes(void *self, struct bytes bytes)
         c->skip_bytes -= skipped;
         bytes = bytes_of(bytes.data + skipped, bytes.length - skipped);
     }
-    bool is_direct = c->rx.length == 0 && !c->is_paused;      /* nothing was left over: handled where it lies */
-    if (!is_direct) bytes_buffer_append(&c->rx, bytes.data, bytes.length);
-    if (!c->is_paused) {
-        size_t used = client_take_packets(c, is_direct ? bytes : bytes_buffer_view(&c->rx));
-        if (c->link == link && is_direct) bytes_buffer_append(&c->rx, bytes.data + used, bytes.length - used);
-        else if (c->link == link) bytes_buffer_consume(&c->rx, used);
-    }
+    size_t first = client_lacking_bytes(c, bytes.length);
+    if (first > 0) client_take_bytes(c, bytes_of(bytes.data, first));
+    if (c->link == link && c->phase != CLIENT_LEAVING) client_take_bytes(c, bytes_of(bytes.data + first, bytes.length - first));
     if (c->link == link && c->is_paused) client_take_between(c);
     if (c->link == link) client_pace(c, bytes.length);
     if (c->rx.length == 0 && c->rx.capacity > 65536) bytes_buffer_free(&c->rx);
