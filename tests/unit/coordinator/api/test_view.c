@@ -42,7 +42,7 @@ TEST(secrets_of_connectors_are_masked)
     struct text_builder out = { 0 };
     struct json_writer w = json_writer_of(&out);
     fill(&f);
-    view_connector(&w, control_connector(f.control, "mq"));
+    connector_spec_write(&w, &control_connector(f.control, "mq")->spec, false);
     CHECK_STR(text_builder_cstr(&out), "{\"name\":\"mq\",\"connector_type\":\"mqtt\",\"params\":{\"ca_file\":\"/x\",\"host\":\"b1\",\"password\":\"***\","
                                        "\"port\":\"1883\"}}");
     text_builder_free(&out);
