@@ -51,8 +51,8 @@ __attribute__((noinline)) static void *new_piece(struct pool *pool, size_t size_
 }
 __attribute__((noinline)) static void *ask_system(struct pool *pool, size_t index)
 {
-    size_t size_bytes = room_at(index), again = pool->given[index] > 0 ? size_bytes : 0;
-    pool->given[index] -= again > 0;
+    size_t size_bytes = room_at(index), again = pool->sizes[index].given > 0 ? size_bytes : 0;
+    pool->sizes[index].given -= again > 0;
     if (pool->spare_bytes < SPARE_TIMES_MAX * pool->most_bytes) pool->spare_bytes += again;
     pool->least_free_bytes -= size_bytes < pool->least_free_bytes ? size_bytes : pool->least_free_bytes;      /* as if one of those had fitted */
     return new_piece(pool, size_bytes);
@@ -60,7 +60,8 @@ __attribute__((noinline)) static void *ask_system(struct pool *pool, size_t inde
 void *pool_alloc(struct pool *pool, size_t size_bytes)
 {
     size_t index = index_of(size_bytes), size = pool_room(size_bytes);
-    void **first = index < POOL_SIZES ? &pool->free[index] : NULL;
+    if (UNLIKELY(pool->sizes == NULL)) pool->sizes = mem_zalloc_array(POOL_SIZES, sizeof *pool->sizes);
+    void **first = index < POOL_SIZES ? &pool->sizes[index].free : NULL;
     pool->used_bytes += size;
     if (pool->used_bytes > pool->most_bytes) pool->most_bytes = pool->used_bytes;
     if (first == NULL) return new_piece(pool, size);
@@ -74,17 +75,17 @@ void *pool_alloc(struct pool *pool, size_t size_bytes)
 
 static void give_back_one(struct pool *pool, size_t index)
 {
-    void *piece = pool->free[index];
+    void *piece = pool->sizes[index].free;
     if (piece == NULL) return;
-    pool->free[index] = *(void **)piece;
+    pool->sizes[index].free = *(void **)piece;
     pool->free_bytes -= room_at(index);
-    pool->given[index] += pool->given[index] < UINT32_MAX;
+    pool->sizes[index].given += pool->sizes[index].given < UINT32_MAX;
     free(piece);
 }
 static void give_back_all(struct pool *pool)
 {
-    for (size_t i = 0; i < POOL_SIZES; i++)
-        while (pool->free[i] != NULL) give_back_one(pool, i);
+    for (size_t i = 0; pool->sizes != NULL && i < POOL_SIZES; i++)
+        while (pool->sizes[i].free != NULL) give_back_one(pool, i);
 }
 /* free() alone leaves the system nothing while a piece behind it is in use. Where as much comes as goes, it stays for that. Partitions end in any order,
  * and each piece holds its page: so most pages are free only when the last pieces go, and a fall is followed to its end. */
@@ -105,8 +106,8 @@ static size_t usual_free_bytes(const struct pool *pool) { return FREE_BYTES_MIN 
 static bool has_too_much(const struct pool *pool) { return pool->free_bytes > usual_free_bytes(pool) + pool->spare_bytes; }
 static void keep(struct pool *pool, void *piece, size_t index)
 {
-    *(void **)piece = pool->free[index];
-    pool->free[index] = piece;
+    *(void **)piece = pool->sizes[index].free;
+    pool->sizes[index].free = piece;
     pool->free_bytes += room_at(index);
     if (!has_too_much(pool)) return;
     pool->hand = (pool->hand + 1) % POOL_SIZES;             /* else sizes that nobody wants any more leave no room for those that come and go */
@@ -137,4 +138,6 @@ void pool_close(struct pool *pool)
 {
     INVARIANT(pool->used_bytes == 0 && pool->held_bytes == 0 && pool->blocks == 0);
     give_back_all(pool);
+    free(pool->sizes);
+    pool->sizes = NULL;
 }

@@ -9,8 +9,12 @@
 
 #define POOL_SIZES 113u                  /* of pieces up to 64 KiB; larger ones are the system's */
 
+struct pool_size {
+    void *free;                          /* each piece begins with the next one */
+    uint32_t given;                      /* pieces that were given back, and not asked for again */
+};
 struct pool {                            /* zeroed is empty */
-    void *free[POOL_SIZES];              /* by size: each piece begins with the next one */
+    struct pool_size *sizes;             /* POOL_SIZES; NULL before the first piece: most operators never want one */
     uint32_t hand;                       /* the size that is next to give a piece back */
     size_t free_bytes;
     size_t used_bytes;                   /* what operators hold */
@@ -18,8 +22,7 @@ struct pool {                            /* zeroed is empty */
     size_t blocks;                       /* pieces that values hold (held.h) */
     size_t most_bytes;                   /* of these, since the system got back what was free */
     size_t trimmed_bytes;                /* in use then; 0: hardly any */
-    uint32_t given[POOL_SIZES];          /* by size: pieces that were given back, and not asked for again */
-    size_t spare_bytes;                  /* of those that were: so many more may be free */
+    size_t spare_bytes;                  /* of the pieces that were asked for again: so many more may be free */
     size_t least_free_bytes;             /* since the last review */
     uintptr_t last_page;                 /* the highest huge page on which a piece lies */
 };
