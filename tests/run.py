@@ -31,6 +31,7 @@ ASAN_OPTIONS = "detect_leaks=1:abort_on_error=1:quarantine_size_mb=32"
 ORDER = ["e2e", "tidy", "drills", "process", "api", "unit", "demo", "sim", "lang", "models"]          # what takes long begins first
 UNBUILT = ["tidy", "models"]             # needs nothing of ours that is built before
 COMPUTING = ["tidy", "models", "unit", "sim", "lang"]  # keep a processor busy; all others wait most of the time
+UNITS_THAT_WAIT = [*THREADED, "unit_raft", "unit_common_net"]         # for sockets and brokers: a minute in which a processor would do nothing
 # Unit tests run with sanitizers only: in the release build, too, they would cost a minute of compiling and tell next to nothing new.
 CI = ["release:" + suite for suite in ORDER if suite != "unit"] + ["tsan:unit", "asan:hostile", "asan:unit", "asan:sim", "asan:lang"]
 
@@ -201,7 +202,7 @@ def main():
                 chosen = [suite for suite in suites if (suite not in UNBUILT) == is_built_before]
                 if chosen and is_built_before and not runner.make(build, chosen):
                     break
-                ahead += [(computing if suite in COMPUTING else waiting).submit(runner.run_lane, lane, build)
+                ahead += [(computing if suite in COMPUTING and lane[0][0] not in UNITS_THAT_WAIT else waiting).submit(runner.run_lane, lane, build)
                           for suite in chosen for lane in lanes(suite, build)]
         for lane in ahead:
             lane.result()
