@@ -164,14 +164,6 @@ struct group_diff {
     bool has_changes, do_connectors_change;
 };
 
-/* Replicas may come behind those that stay, or leave from there. */
-static bool do_stay(const char *before, const char *after)
-{
-    size_t same = 0;
-    while (before[same] != '\0' && before[same] == after[same]) same++;
-    return (before[same] == '\0' && (after[same] == '\0' || after[same] == ',')) || (before[same] == ',' && after[same] == '\0');
-}
-
 static void append_effect(struct group_diff *diff, const char *pipeline, const struct json *effect, bool has_other_replicas)
 {
     OWNED(text_builder) from = { 0 }, to = { 0 };
@@ -179,7 +171,7 @@ static void append_effect(struct group_diff *diff, const char *pipeline, const s
     append_workers(&to, diff->planned != NULL ? diff->planned : diff->running, pipeline);
     const char *before = text_builder_cstr(&from), *after = text_builder_cstr(&to);
     if (strcmp(after, NO_WORKER) == 0) text_append_cstr(&diff->out, "waits for a worker that fits");
-    else if (do_stay(before, after) || strcmp(before, NO_WORKER) == 0) text_append_format(&diff->out, "starts anew on %s", after);
+    else if (!json_bool_or(effect, "moves", false)) text_append_format(&diff->out, "starts anew on %s", after);
     else text_append_format(&diff->out, "moves from %s to %s", before, after);
     const char *kept = json_bool_or(effect, "keeps_state", false) ? "its streams keep what they remember" : "something that it remembers is lost";
     if (has_other_replicas && diff->do_connectors_change && json_bool_or(effect, "keeps_state", false))

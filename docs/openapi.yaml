@@ -454,9 +454,9 @@ schemas:
        placements: {items: PlannedPlacement}, diagnostics: {items: Diagnostic}}
   PlannedChange:
     properties:
-      {name: string, change: [{enum: [new, program, settings, connector, gone]}, "null"], restarts: boolean, has_state: boolean, keeps_state: boolean,
-       worker_id: [string, "null"]}
-    optional: [restarts, has_state, keeps_state, worker_id]
+      {name: string, change: [{enum: [new, program, settings, connector, gone]}, "null"], restarts: boolean, moves: boolean, has_state: boolean,
+       keeps_state: boolean, worker_id: [string, "null"]}
+    optional: [restarts, moves, has_state, keeps_state, worker_id]
   PlannedPlacement: {properties: {pipeline_name: string, worker_id: string, reason: string, candidates: {items: Candidate}}}
   Candidate:
     properties:

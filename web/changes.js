@@ -81,7 +81,7 @@ export const placed = (plan, name) => plan.placements.filter(p => baseOf(p.pipel
 export function effect(c, plan, homes) {
   const from = homes(c.name), to = [...new Set(placed(plan, c.name).map(p => p.worker_id || 'no worker'))].join(', ');
   const where = !c.restarts ? 'goes on as it runs' : to === 'no worker' ? 'waits for a worker that fits'
-    : `${to},`.startsWith(`${from},`) || `${from},`.startsWith(`${to},`) || from === 'no worker' ? `starts anew on ${to}` : `moves from ${from} to ${to}`;
+    : c.moves ? `moves from ${from} to ${to}` : `starts anew on ${to}`;
   const kept = !c.has_state ? '' : c.keeps_state ? '; its streams keep what they remember' : '; something that it remembers is lost';
   return told({ name: c.name, what: ['new', 'gone'].includes(c.change) ? c.change : `changes, and ${where}${kept}` });
 }

@@ -32,6 +32,7 @@ struct explaining {
     const struct plan_use *use;        /* of that pipeline */
     struct map existing;               /* instances of the group of that name */
     const char *first_worker;          /* of that pipeline; NULL: none takes its first replica */
+    bool moves;                        /* one of its replicas gets another worker than it has */
     size_t shown_bytes;                /* candidates in the answer so far */
 };
 
@@ -69,10 +70,12 @@ static bool put_instance(struct json_writer *w, struct explaining *e, uint32_t r
         if (e->shown_bytes + candidates.length < CANDIDATES_BYTES_MAX) put_candidate(&inner, e, &p->candidates[i]);
     json_end_array(&inner);
     e->shown_bytes += candidates.length;
-    const struct worker *stay = placement_stay(p, pipeline, plan_find_existing(&e->existing, pipeline, replica));
+    const struct instance *existing = plan_find_existing(&e->existing, pipeline, replica);
+    const struct worker *stay = placement_stay(p, pipeline, existing), *home = existing == NULL ? NULL : existing->current.worker;
     int chosen = placement_choose(p, &(struct placement_request){ .pipeline = pipeline, .use = *e->use, .stay = stay, .placed = placed,
                                                                   .placed_count = *placed_count, .reason = &reason });
     if (chosen >= 0) placed[(*placed_count)++] = (uint32_t)chosen;
+    e->moves |= home != NULL && (chosen < 0 || p->candidates[chosen].worker != home);
     if (replica == 0) e->first_worker = chosen < 0 ? NULL : p->candidates[chosen].worker->id;
     spec_instance_name(&name, pipeline, replica);
     json_begin_object(w);
@@ -136,6 +139,7 @@ static void put_change(struct json_writer *w, const struct update *u, const stru
     json_field_cstr(w, "change", change);
     if (change != NULL || effect.restarts) {
         json_field_bool(w, "restarts", effect.restarts);
+        json_field_bool(w, "moves", e->moves);
         json_field_bool(w, "has_state", effect.has_state);
         json_field_bool(w, "keeps_state", !u->compiled->forgets[at]);
         json_field_cstr(w, "worker_id", e->first_worker);
@@ -172,6 +176,7 @@ static void put_plan(struct json_writer *outer, const struct control *control, c
         uint32_t placed[LIMIT_REPLICAS_MAX], placed_count = 0;
         explaining.pipeline = &u->spec->pipelines.items[i];
         explaining.use = &u->compiled->uses[i];
+        explaining.moves = false;
         for (uint32_t r = 0; r < explaining.pipeline->replicas; r++) is_feasible = put_instance(&w, &explaining, r, placed, &placed_count) && is_feasible;
         put_change(outer, u, &explaining, i);
     }

@@ -40,9 +40,9 @@ def test_an_update_does_what_its_dry_run_says(fresh, joined):
     wanted["pipelines"][3]["name"] = "young"
     plan, rest = dry(api, wanted), {"has_state": False, "keeps_state": True}
     assert (plan["version"], plan["changes"]) == (2, True) and plan["pipelines"] == [
-        {"name": "same", "change": None}, {"name": "text", "change": "program", "restarts": True, "worker_id": "w-1", **rest},
-        {"name": "moved", "change": "settings", "restarts": True, "worker_id": "w-2", **rest},
-        {"name": "young", "change": "new", "restarts": False, "worker_id": "w-1", **rest}, {"name": "old", "change": "gone"}]
+        {"name": "same", "change": None}, {"name": "text", "change": "program", "restarts": True, "moves": False, "worker_id": "w-1", **rest},
+        {"name": "moved", "change": "settings", "restarts": True, "moves": True, "worker_id": "w-2", **rest},
+        {"name": "young", "change": "new", "restarts": False, "moves": False, "worker_id": "w-1", **rest}, {"name": "old", "change": "gone"}]
     assert settled(api, 1) == before
     assert api.put("pipeline-groups/g", wanted).status == 200
     after = settled(api, 2)
