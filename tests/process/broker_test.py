@@ -6,9 +6,11 @@ import socket
 import threading
 import time
 
+import pytest
+
 from tests.harness.broker import Bridge
 from tests.harness.cluster import Cluster
-from tests.harness.load import Sink, Source, compare
+from tests.harness.load import Sink, Source, _client, compare
 from tests.harness.process import wait_until
 from tests.process.cluster_test import INFLIGHT
 from tests.process.conftest import filter_program
@@ -255,6 +257,33 @@ def test_a_broker_that_refuses_an_output_is_quoted_and_the_output_counted(tmp_pa
             wait_until(lambda: 'perun_pipeline_errors_total{group="g",pipeline="p",reason="publish"} 100\n' in worker.api.get("/metrics").body.decode(), 5, "all to be counted")
             assert len([line for line in worker.process.lines if "output refused" in line]) < 50             # one a second, not one an event
             assert 'perun_pipeline_events_unaccounted{group="g",pipeline="p"} 0\n' in worker.api.get("/metrics").body.decode()
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+def test_more_inputs_than_can_wait_do_not_hide_the_answers_that_they_wait_for(qos):
+    """50 MB stand in front of the broker's first PUBACK. Of QoS 1 none is lost; what is lost of QoS 0 is counted and said."""
+    count, payload = 500, json.dumps({"x": "x" * 100_000})
+    with Cluster(coordinators=1, workers=1, coordinator_flags=["--heartbeat-timeout", "600"]) as cluster:
+        cluster.add_mqtt_connector(inflight="1000", window="2", answer_ms="60000")
+        source = f'stream S = E.from(mq, topic: "in", qos: {qos}).emit(n: 1).to(mq, topic: "out", qos: 1)'
+        assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": source}]}).json["status"] == "running"
+        worker, arrived, device = cluster.workers[0], [], _client("device")
+        device.on_message = lambda *_: arrived.append(1)
+        device.connect(cluster.broker.host, cluster.broker.port)
+        device.subscribe("out", 1)
+        device.loop_start()
+        worker.process.freeze()
+        [device.publish("in", payload, 1) for _ in range(count)][-1].wait_for_publish()
+        worker.process.thaw()
+
+        def dropped():
+            return int(re.search(r'^perun_pipeline_errors_total.*reason="state"} (\d+)', worker.api.get("/metrics").body.decode(), re.M)[1])
+        wait_until(lambda: len(arrived) + dropped() == count, 60, "each input to come out or be counted")
+        assert (dropped() > 0) == (qos == 0)
+        if qos == 0:
+            worker.process.wait_line("inputs_dropped")
+        device.disconnect()
+        device.loop_stop()
 
 
 def test_an_output_on_which_its_broker_hangs_up_is_given_up_and_moves_nothing():

@@ -229,7 +229,7 @@ struct instance {
     uint64_t last_sample_ms, samples_skipped;
     uint64_t last_gap_line_ms;
     uint64_t last_refusal_ms, refusals_skipped;
-    struct said { uint64_t at_ms, count; } limits_said, late_said;             /* in the log */
+    struct said { uint64_t at_ms, count; } limits_said, late_said, dropped_said;       /* in the log */
     uint64_t forgotten;                  /* by the operators, for a limit */
     struct text_builder scratch;
     struct injection *injection;         /* captures outputs */

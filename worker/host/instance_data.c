@@ -355,6 +355,14 @@ static void limits_say(struct instance *instance)
               " events_early=%" PRIu64 " remedy=%s", log_quote(instance->label), c->errors_eval, c->outputs_dropped_topic, c->outputs_dropped_size,
               instance->forgotten, c->events_early, log_quote(remedy));
 }
+static void dropped_say(struct instance *instance)
+{
+    uint64_t dropped = 0;
+    for (uint32_t i = 0; i < instance->lanes_count; i++) dropped += atomic_load_explicit(&instance->lanes[i].stats.messages_dropped, memory_order_relaxed);
+    if (!must_say(instance, &instance->dropped_said, dropped)) return;
+    log_event(EVENT_INPUTS_DROPPED, "pipeline=%s inputs=%" PRIu64 " remedy=%s", log_quote(instance->label), dropped,
+              log_quote("publish and subscribe with qos 1, and use client native: then they wait at the broker"));
+}
 static void late_say(struct instance *instance)
 {
     const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
@@ -412,6 +420,7 @@ void instance_batch_end(struct instance *instance)
     counts_publish(instance);
     limits_say(instance);
     late_say(instance);
+    dropped_say(instance);
     instance_look_ahead(instance);
     if (!instance->has_told_state && pipeline_has_state(instance->pipeline)) tell_state(instance);
 }

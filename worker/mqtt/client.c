@@ -393,8 +393,9 @@ static void client_look(struct mqtt_client *c)
 {
     uint64_t now_ms = client_now_ms(c);
     bool is_late = c->owed_ms != 0 && now_ms >= client_answer_due_ms(c);
-    bool is_deaf = c->rx.length > CLIENT_PAUSED_BYTES_MAX;     /* it may have answered: we do not read */
+    bool is_deaf = client_is_deaf(c);    /* it may have answered: we do not read */
     if (is_late && is_deaf) c->read_ms = now_ms;
+    if (c->is_paused && !is_deaf) tcp_link_resume(c->link);    /* outputs of another connection's inputs may have filled this one */
     if (is_late && !is_deaf && c->is_last_look) {
         client_end(c, CONNECTION_LOST, client_is_asking(c) ? "the subscription was not answered in time" : "no answer");
         return;

@@ -12,7 +12,7 @@
 #include "worker/mqtt/options.h"
 #include "worker/mqtt/pace.h"
 
-/* Of inputs that wait for room. Beyond it nothing is read, acknowledgements neither: more than the default `inflight` of the largest. */
+/* Of inputs that wait for room: more than the default `inflight` of the largest. Beyond it, see client_is_deaf. */
 #define CLIENT_PAUSED_BYTES_MAX (32u << 20)
 /* Publications use others: up to 1000, and from ONCE_FIRST_ID. RabbitMQ counts on from here, or from 1 behind the highest id, though that is under way. */
 #define CLIENT_SUBSCRIBE_ID 1001u
@@ -143,6 +143,13 @@ static inline bool client_has_many(const struct mqtt_client *c)
 {
     return c->once.rows > 0 && c->unacked + c->incomplete >= ONCE_INPUTS_MAX;
 }
+bool client_is_full(const struct connection *connection);
+/* So many inputs wait that nothing more is read. Unless they wait for this broker's answers, which stand behind whatever else it has sent: then it is
+ * read on, and inputs of QoS 0 are dropped. Of the others there are at most `inflight`. */
+static inline bool client_is_deaf(const struct mqtt_client *c)
+{
+    return c->rx.length > CLIENT_PAUSED_BYTES_MAX && !client_is_full(&c->base) && !client_has_many(c);
+}
 /* SUBSCRIBE or UNSUBSCRIBE wait for their answers. */
 static inline bool client_is_asking(const struct mqtt_client *c)
 {
@@ -171,7 +178,6 @@ void client_drain_answered(struct mqtt_client *c);       /* PINGRESP */
 void client_known_answered(struct mqtt_client *c);
 
 void client_wake(struct mqtt_client *c);
-bool client_is_full(const struct connection *connection);
 
 /* ---- client_read.c ---- */
 void client_on_bytes(void *self, struct bytes bytes);    /* tcp_link_events.on_bytes */

@@ -372,7 +372,11 @@ static void client_take_between(struct mqtt_client *c)
         if (rc == 0) rest.length = c->rx.length - from;
         if (rc == ERR_BUSY || (rc == 0 && rest.length - frame.head_bytes < frame.body_bytes)) break;
         size_t length = rc == 0 ? frame.head_bytes + frame.body_bytes : 0;
-        if (rc == 0 && mqtt_frame_type(&frame) == MQTT_PUBLISH) {
+        bool is_input = rc == 0 && mqtt_frame_type(&frame) == MQTT_PUBLISH, is_at_most_once = is_input && (frame.first >> 1 & 3u) == 0;
+        if (is_at_most_once && to - c->used_bytes > CLIENT_PAUSED_BYTES_MAX && !client_is_deaf(c)) {
+            atomic_fetch_add_explicit(&c->base.options.stats->messages_received, 1, memory_order_relaxed);
+            atomic_fetch_add_explicit(&c->base.options.stats->messages_dropped, 1, memory_order_relaxed);
+        } else if (is_input) {
             if (to != from) memmove(c->rx.data + to, rest.data, length);
             to += length;
         } else {
@@ -385,7 +389,7 @@ static void client_take_between(struct mqtt_client *c)
     memmove(c->rx.data + to, c->rx.data + from, c->rx.length - from);
     c->rx.length -= from - to;
     c->waiting_bytes = to;
-    if (c->rx.length > CLIENT_PAUSED_BYTES_MAX) tcp_link_pause(c->link);
+    if (client_is_deaf(c)) tcp_link_pause(c->link);
 }
 /* While inputs wait, for room or until their outputs are acknowledged, it is we who wait: the next packet may be what they wait for. */
 static void client_pace(struct mqtt_client *c, size_t bytes)
@@ -453,5 +457,5 @@ void client_take_rest(struct mqtt_client *c)
     if (c->link != link) return;
     client_use(c, used);
     if (c->is_paused) client_take_between(c);
-    if (c->link == link && c->rx.length <= CLIENT_PAUSED_BYTES_MAX) tcp_link_resume(c->link);
+    if (c->link == link && !client_is_deaf(c)) tcp_link_resume(c->link);
 }
