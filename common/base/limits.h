@@ -67,6 +67,7 @@
 #define LIMIT_VERSIONS_PER_GROUP_MAX 20u
 #define LIMIT_MIGRATIONS_MAX 10000u                      /* finished ones kept at most, however young */
 #define LIMIT_REMOVED_WORKERS_MAX 1000u                  /* deleted incarnations remembered */
+#define LIMIT_INPUTS_PASSED_MAX 1000u                    /* wait for a sink that is away while other sinks go on; a mosquitto queues as many */
 #define LIMIT_CROSSING_FILTERS_MAX 32u                   /* of a pipeline on one connector: each has a connection of its own */
 #define LIMIT_STOPPED_PIPELINES_MAX 1000u                /* a worker remembers their epochs, against orders that come late */
 #define LIMIT_MIGRATION_KEPT_MS (24u * 3600u * 1000u)

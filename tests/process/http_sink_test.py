@@ -285,6 +285,30 @@ def test_inputs_without_events_for_a_server_that_is_away_do_not_wait_for_those_w
         server.stop()
 
 
+@pytest.mark.parametrize("trouble", ["away", 500])
+def test_other_streams_go_on_while_a_thousand_inputs_wait_for_a_server(trouble):
+    """Nothing is given up, for there are no dead letters. Behind the thousand all wait, at the broker."""
+    port = free_port()
+    server = Server(port, answer=lambda seq, number: 500) if trouble == 500 else type("Absent", (), {"port": port})
+    with Cluster(coordinators=1, workers=1) as cluster:
+        deploy(cluster, server, PROGRAM + COLD)
+        cold = Sink(cluster.broker.port, ["out/0"])
+        source = Source(cluster.broker.port, ["in/0"]).publish(2100)
+        source.wait_acked()
+        cold.wait_distinct(999)
+        cold.wait_quiet()
+        assert cold.distinct() in (999, 1000)                # by which of the two streams has the first input
+        if trouble == "away":
+            server = Server(port)
+        server.answer = lambda seq, number: 200
+        wait_until(lambda: len(server.taken()) == 1050, 120, "what has waited")
+        cold.wait_distinct(1050)
+        assert sorted(server.taken()) == hot(source)
+        for end in (cold, source):
+            end.close()
+        server.stop()
+
+
 def test_a_wrong_token_says_so():
     server = Server(answer=lambda seq, number: 401)
     with Cluster(coordinators=1, workers=1) as cluster:

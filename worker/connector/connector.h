@@ -113,6 +113,7 @@ struct connection_options {              /* borrowed until on_closed */
     const char *workdir;
     bool has_dead_letters;               /* what it gives up is not lost */
     bool has_memory;                     /* inputs that come again are not handled again: their outputs are sent again */
+    bool has_several_sinks;              /* the program publishes by several connections: while one is away its inputs wait, and others pass them */
     uint32_t qos_2_sinks;                /* `.to` operators of QoS 2 that publish here */
     struct connection_stats *stats;
     const struct connection_events *events;

@@ -7,8 +7,9 @@
  *
  * Is it the event or the server? The next events tell: one that is refused (404), or was answered 500 or 503 `tries` times, is a suspect, and
  * those behind it are asked. If the server takes one, the suspects are asked once more and then given up; if it takes none, the server is in
- * trouble, and all are sent again. If there are dead letters, everything that waits goes there after `tries` tries, so that other streams go on:
- * their inputs come by the same window. A few outputs are still held, to see when the server is back. */
+ * trouble, and all are sent again. If there are dead letters, everything that waits goes there after `tries` tries, so that other streams go on
+ * beyond LIMIT_INPUTS_PASSED_MAX: their inputs come by the same window.
+ * A few outputs are still held, to see when the server is back. */
 
 #include "common/base/limits.h"
 #include "common/base/mem.h"
@@ -24,8 +25,8 @@
 #define TRIES_MAX 1000u
 #define GIVEN_UP_DOWN 2u                 /* in a row: it is the server */
 #define HELD_WHILE_DOWN 4u
-#define SUSPECTS_MAX 32u                 /* in a row, more than come of the inputs under way by default: it is the server */
-#define FULL_REQUESTS 256u
+#define SUSPECTS_MAX 32u                 /* in a row: it is the server */
+#define FULL_REQUESTS 32u                /* while the server answers: a close waits for them */
 #define FULL_BYTES (1u << 20)
 #define SKIPPED_BYTES_MAX (1u << 20)     /* of an answer's body; a longer one costs its connection */
 
@@ -50,6 +51,7 @@ struct http_sink {
     bool is_asked;                       /* a request is under way */
     uint64_t asked;                      /* its position */
     bool was_full;
+    bool is_behind;                      /* since the server was in trouble, until what has gathered is sent: other streams do not wait for that */
     struct bytes_buffer in;
     size_t scanned;
     uint64_t skip_bytes;                 /* of the body of the answer */
@@ -155,6 +157,8 @@ static void sink_end_by(struct http_sink *sink, enum connection_end end, unsigne
     sink_drop_link(sink);
     sink_count_try(sink, status, is_alone, why);
     sink->phase = HTTP_IDLE;
+    sink->is_behind = true;
+    sink_wake(sink);                     /* there may be room now */
     sink->base.options.events->on_ended(sink->base.options.self, end, text_builder_cstr(&reason));
 }
 static void sink_end(struct http_sink *sink, enum connection_end end, const char *why)
@@ -166,7 +170,7 @@ static void sink_end(struct http_sink *sink, enum connection_end end, const char
 static bool sink_is_full(const struct connection *connection)
 {
     const struct http_sink *sink = container_of(connection, const struct http_sink, base);
-    return sink->outbox.waiting >= FULL_REQUESTS || sink->outbox.waiting_bytes >= FULL_BYTES;
+    return sink->outbox.waiting > (sink->is_behind ? LIMIT_INPUTS_PASSED_MAX : FULL_REQUESTS) || sink->outbox.waiting_bytes >= FULL_BYTES;
 }
 static void sink_tell(struct http_sink *sink)
 {
@@ -227,6 +231,7 @@ static bool sink_answered(struct http_sink *sink, unsigned status)
         outbox_rewind(&sink->outbox);
     }
     sink->has_taken |= is_done;
+    sink->is_behind &= sink->outbox.waiting > FULL_REQUESTS;
     sink->is_asked = false;
     sink->is_used = true;
     sink->tries = sink->given_up = 0;

@@ -456,8 +456,8 @@ static int lane_make_connection(struct lane *lane, struct text_builder *why)
     struct instance *instance = lane->instance;
     struct connection_options options = { .thread = instance->thread, .params = &lane->params, .client_id = lane->client_id,
                                           .workdir = instance->workdir, .has_dead_letters = lane->outputs_dead_letter != NULL,
-                                          .has_memory = instance->has_memory, .qos_2_sinks = lane->qos_2_sinks, .stats = &lane->stats, .events = &lane_events,
-                                          .self = lane };
+                                          .has_memory = instance->has_memory, .has_several_sinks = instance->has_several_sinks,
+                                          .qos_2_sinks = lane->qos_2_sinks, .stats = &lane->stats, .events = &lane_events, .self = lane };
     int rc = lane->class->open(&lane->connection, &options, why);
     instance->lanes_open += rc == 0;
     return rc;

@@ -177,6 +177,7 @@ struct instance {
     uint32_t *lane_of_subscription;      /* by index into pipeline_subscriptions */
     struct dead_letter_target *dead_letters;     /* by index into program->connectors */
     bool is_one_of_many;                 /* the broker gives each replica a share: numbers have gaps by design */
+    bool has_several_sinks;              /* its `.to` operators publish by more than one connection */
     uint32_t terminal_lane;              /* local runs print what reaches the end of a stream; else PROGRAM_NONE */
     struct lane *lanes;
     uint32_t lanes_count;

@@ -152,14 +152,18 @@ static int make_lanes(struct making *m)
     return 0;
 }
 
-static void count_qos_2_sinks(struct instance *instance)
+static void count_sinks(struct instance *instance)
 {
     const struct program *program = instance->program;
+    uint32_t before = PROGRAM_NONE;
     for (uint32_t i = 0; i < program->streams_count; i++)
         for (uint32_t k = 0; k < program->streams[i].operators_count; k++) {
             const struct program_operator *operator = &program->streams[i].operators[k];
-            if (operator->kind != OPERATOR_TO || operator->sink.qos < 2) continue;
+            if (operator->kind != OPERATOR_TO) continue;
             uint32_t first = instance->lane_of_connector[operator->sink.connector];
+            instance->has_several_sinks |= before != PROGRAM_NONE && before != first;
+            before = first;
+            if (operator->sink.qos < 2) continue;
             for (uint32_t j = first; j < instance->lanes_count; j++) instance->lanes[j].qos_2_sinks += instance->lanes[j].first == first;
         }
 }
@@ -512,7 +516,7 @@ int instance_create(struct instance **out, const struct instance_spec *spec, str
     if (rc == 0) rc = make_dead_letters(&making);
     if (rc == 0) make_sessions(&making);
     if (rc == 0) tell_origins(instance);
-    if (rc == 0) count_qos_2_sinks(instance);
+    if (rc == 0) count_sinks(instance);
     if (rc == 0) make_disk(instance, spec);
     const char *lack = rc == 0 ? cut_make(instance, &spec->spec->cut) : NULL;
     if (rc != 0 || lack != NULL) {

@@ -10,6 +10,7 @@
 #include "worker/mqtt/client.h"
 
 #include "common/base/clock.h"
+#include "common/base/limits.h"
 #include "common/base/mem.h"
 
 #define DOUBT_MS 500u                     /* for a sign of life when others to the same broker fell silent */
@@ -677,6 +678,7 @@ static int client_open(struct connection **out, const struct connection_options 
     c->free_ids = mem_zalloc_array(c->window, sizeof *c->free_ids);
     if (options->qos_2_sinks > 0) once_open(&c->once, options->has_memory ? 0 : options->qos_2_sinks);
     bool has_inflight = connector_param(options->params, "inflight", NULL) != NULL;
+    if (options->has_several_sinks && !has_inflight) c->mqtt.inflight = LIMIT_INPUTS_PASSED_MAX;
     if (c->once.rows > 0 && (!has_inflight || c->mqtt.inflight > ONCE_INPUTS_MAX)) c->mqtt.inflight = ONCE_INPUTS_MAX;
     c->wake.run = on_wake;
     (void)uv_timer_init(&options->thread->loop, &c->timer);
