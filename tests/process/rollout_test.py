@@ -57,6 +57,22 @@ def test_updates_that_rename_the_connector_lose_nothing(cluster):
     assert placements(api)["p0"]["version"] == 101
 
 
+def test_updates_that_put_another_connector_in_its_place_lose_nothing(cluster):
+    """Another name, another user and so another session, beside a source at a second address."""
+    pairs = deploy_filters(cluster, 1)
+    api = cluster.api()
+    cluster.add_mqtt_connector("again", username="bob")
+    cluster.add_mqtt_connector("other", host="localhost")
+
+    def update(_):
+        for n in range(20):
+            source = changed(pairs, 0, ["again", "mq"][n % 2]) + 'stream Other = F.from(other, topic: "z").to(other, topic: "y")\n'
+            answer = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=source))
+            assert answer.status == 200 and answer.json["status"] == "running", answer
+    result = drive(cluster, pairs, 2000, update, rate=1500)
+    assert result["lost"] == [] and result["foreign"] == [], result
+
+
 def test_an_update_that_fails_returns_to_the_last_good_version(cluster):
     pairs = deploy_filters(cluster)
     api = cluster.api()

@@ -81,6 +81,7 @@ struct lane {                            /* one connection of an instance; sever
     uint32_t former_filters_count;       /* constant too, but for lane_leave */
     uint32_t qos_2_sinks;                /* `.to` operators of QoS 2 that publish here */
     uint32_t broker;                     /* hash of its address and user; 0: no source */
+    uint32_t origin;                     /* the broker whose streams get its messages: of a former session perhaps another one */
     bool is_kept;                        /* its broker session keeps what is published while nobody is connected */
     /* any thread */
     struct connection_stats stats;

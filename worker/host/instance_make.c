@@ -293,27 +293,16 @@ static void make_sessions(const struct making *m)
         if (keys[i].broker != 0) append_session(&id, keys, instance->lanes_count, i);
         else if (!is_given || sources != 0 || i > 0) text_append_format(&id, "-to-%s", lane->name);
         lane->client_id = text_builder_take(&id);
-        lane->broker = keys[i].broker;
+        lane->origin = lane->broker = keys[i].broker;
         lane->is_kept = does_keep(lane);
         lane->has_session = lane->is_kept && m->spec->spec->has_run;
     }
     free(keys);
 }
-/* A session at a broker that the program reads no more belongs to the connector of its name: that has another address now. */
-static uint32_t origin_of(const struct instance *instance, const struct lane *lane)
-{
-    uint32_t origin = lane->broker;
-    for (const struct lane *other = instance->lanes, *end = other + instance->lanes_count; other < end; other++) {
-        if (other->filters_count == 0) continue;
-        if (other->broker == lane->broker) return lane->broker;
-        if (strcmp(other->name, lane->name) == 0) origin = other->broker;
-    }
-    return origin;
-}
 static void tell_origins(struct instance *instance)
 {
     uint32_t *origins = mem_zalloc_array(instance->lanes_count + 1, sizeof *origins);
-    for (uint32_t i = 0; i < instance->lanes_count; i++) origins[i] = origin_of(instance, &instance->lanes[i]);
+    for (uint32_t i = 0; i < instance->lanes_count; i++) origins[i] = instance->lanes[i].origin;
     pipeline_set_origins(instance->pipeline, origins, instance->lanes_count);
     free(origins);
 }
@@ -374,6 +363,36 @@ static void inherit_waiting(struct instance *next, const struct lane *lane, cons
                     pipeline_set_former(next->pipeline, k, without_share(heir->filters[i].filter), lane->index);
     }
 }
+/* The first connection with subscriptions that has this broker, else that has this name; or NULL. */
+static const struct lane *source_like(const struct instance *instance, uint32_t broker, const char *name)
+{
+    const struct lane *named = NULL;
+    for (const struct lane *lane = instance->lanes, *end = lane + instance->lanes_count; lane < end; lane++) {
+        if (lane->filters_count == 0) continue;
+        if (lane->broker == broker) return lane;
+        if (named == NULL && strcmp(lane->name, name) == 0) named = lane;
+    }
+    return named;
+}
+static bool has_filter_of(const struct lane *lane, const struct lane *from)
+{
+    for (uint32_t i = 0; i < lane->filters_count; i++)
+        for (uint32_t k = 0; k < from->filters_count + from->former_filters_count; k++) {
+            const char *filter = k < from->filters_count ? from->filters[k].filter : from->former_filters[k - from->filters_count];
+            if (topic_filters_meet(without_share(lane->filters[i].filter), without_share(filter))) return true;
+        }
+    return false;
+}
+/* Whose streams get what waits in the session of `from`: those of the same broker; else of the same connector, which has another address now; else of
+ * a connector that the update brings for these topics, and so puts in its place. */
+static uint32_t origin_of(const struct instance *next, const struct instance *before, const struct lane *from)
+{
+    const struct lane *owner = source_like(before, from->origin, from->name);
+    const struct lane *heir = source_like(next, from->origin, owner == NULL ? from->name : owner->name);
+    for (const struct lane *lane = next->lanes, *end = lane + next->lanes_count; heir == NULL && lane < end; lane++)
+        if (has_filter_of(lane, from) && source_like(before, lane->broker, lane->name) == NULL) heir = lane;
+    return heir == NULL ? from->origin : heir->broker;
+}
 void instance_inherit(struct instance *next, const struct instance *before, uint64_t sessions_told)
 {
     uint64_t lost = instance_sessions_lost(before);
@@ -383,6 +402,7 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
         const struct lane *from = &before->lanes[k];
         if (from->filters_count + from->former_filters_count == 0 || (from->is_former && from->is_drained)) continue;
         struct lane *lane = lane_with_session(next, from);
+        if (lane->is_former) lane->origin = origin_of(next, before, from);
         bool is_there = from->has_session && from->broker == lane->broker;               /* another broker never had it */
         lane->has_session |= is_there;
         if (is_there) inherit_waiting(next, lane, from);
