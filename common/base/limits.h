@@ -135,4 +135,5 @@
 #define LIMIT_PROCESS_EVENTS_MAX 10000u                  /* emitted by one `.process` for one event */
 #define LIMIT_EVALUATION_STEPS_MAX 1000000u              /* of each stream, per input or timer */
 #define LIMIT_OUTPUT_BYTES_MAX (16u << 20)               /* that one input may cause */
+#define LIMIT_OUTPUT_RESERVE_BYTES (16u << 20)           /* beyond these, a payload for each stream: one that runs away silences no other */
 #define LIMIT_LOG_LINES_PER_S 100u                       /* .print and .log, per pipeline */

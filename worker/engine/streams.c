@@ -70,11 +70,7 @@ static bool drop(struct pipeline *p, const char *cause, uint32_t path)
 /* All outputs of an input wait in memory until the sinks have taken them, so there is a bound for them together, too. */
 static bool check_size(struct pipeline *p, const struct event *event, struct bytes *payload)
 {
-    struct work *work = &p->vm.work;
-    if (LIKELY(write_payload(p, event, payload) && payload->length <= work->output_bytes_left)) {
-        work->output_bytes_left -= payload->length;
-        return true;
-    }
+    if (LIKELY(write_payload(p, event, payload) && work_take_output(&p->vm.work, p->program->streams_count, payload->length))) return true;
     p->counters.outputs_dropped_size++;
     return drop(p, "its output is too large", PROGRAM_NONE);
 }

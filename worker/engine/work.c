@@ -8,7 +8,7 @@ void work_change_stream(struct work *work, uint32_t stream)
 {
     if (work->stream != WORK_NOBODY) {
         struct work_budget *last = &work->budgets[work->stream];
-        *last = (struct work_budget){ last->faults, work->input, work->steps_left, work->release };
+        *last = (struct work_budget){ last->faults, work->input, work->steps_left, work->release, last->reserve_bytes };
     }
     const struct work_budget *budget = &work->budgets[stream];
     work->steps_left = budget->input == work->input ? budget->steps_left : LIMIT_EVALUATION_STEPS_MAX;
@@ -16,6 +16,17 @@ void work_change_stream(struct work *work, uint32_t stream)
     if (is_released && work->steps_left < WORK_STEPS_PER_RELEASE) work->steps_left = WORK_STEPS_PER_RELEASE;
     work->steps_untouched = UINT64_MAX;
     work->stream = stream;
+}
+
+bool work_take_reserve(struct work *work, uint32_t streams_count, size_t bytes)
+{
+    bool is_untouched = work->output_bytes_left >= LIMIT_OUTPUT_RESERVE_BYTES;
+    for (uint32_t i = 0; is_untouched && i < streams_count; i++) work->budgets[i].reserve_bytes = 0;
+    uint32_t *taken = &work->budgets[work->stream].reserve_bytes;
+    if (bytes > work->output_bytes_left || *taken + bytes > LIMIT_PAYLOAD_BYTES_MAX) return false;
+    *taken += (uint32_t)bytes;
+    work->output_bytes_left -= bytes;
+    return true;
 }
 
 void *work_alloc(struct work *work, size_t size_bytes)

@@ -29,6 +29,7 @@ struct work_budget {          /* of a stream, if it has spent any of `input` */
     uint64_t input;
     uint64_t steps_left;
     uint32_t release;         /* the last that has given it steps */
+    uint32_t reserve_bytes;   /* that it has taken, see work_take_reserve */
 };
 struct work_fault {
     const char *cause;        /* static, for people: "it takes too many steps" */
@@ -59,7 +60,7 @@ struct work {
 static inline void work_begin(struct work *work)            /* a new input */
 {
     work->steps_left = work->steps_untouched = LIMIT_EVALUATION_STEPS_MAX;
-    work->output_bytes_left = LIMIT_OUTPUT_BYTES_MAX;
+    work->output_bytes_left = LIMIT_OUTPUT_BYTES_MAX + LIMIT_OUTPUT_RESERVE_BYTES;
     work->release = 0;
     work->has_kept = false;
     work->input++;
@@ -98,6 +99,15 @@ static inline void work_release_kept(struct work *work)
     if (!work->has_kept) work->output_bytes_left += LIMIT_STATE_BYTES_MAX;
     work->has_kept = true;
     work_release(work);
+}
+/* The last bytes of output are not for who comes first: each stream gets LIMIT_PAYLOAD_BYTES_MAX of them at most. */
+bool work_take_reserve(struct work *work, uint32_t streams_count, size_t bytes);
+/* False: an output of that size has no room. */
+static inline bool work_take_output(struct work *work, uint32_t streams_count, size_t bytes)
+{
+    if (UNLIKELY(work->output_bytes_left < LIMIT_OUTPUT_RESERVE_BYTES + bytes)) return work_take_reserve(work, streams_count, bytes);
+    work->output_bytes_left -= bytes;
+    return true;
 }
 /* From now on `stream` spends. */
 void work_change_stream(struct work *work, uint32_t stream);
