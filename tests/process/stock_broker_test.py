@@ -14,6 +14,7 @@ from tests.harness.process import PATIENCE_S, Process
 
 PAIRS = 60
 DELAYED_ACK_S = 0.03
+LONG_ID = "i" * 300                       # paho cuts the lines of its trace, which tell its sockets
 
 
 @contextlib.contextmanager
@@ -22,7 +23,7 @@ def round_trips(folder, name, setting, client):
     broker, arrived, subscribed = Broker(folder, name=name), queue.Queue(), threading.Event()
     broker.config.write_text(f"listener {broker.port} 127.0.0.1\nallow_anonymous true\nlog_dest stderr\n{setting}\n")
     broker.start()
-    text = f'connector Mq = mqtt(host: "127.0.0.1", port: {broker.port}, client: "{client}")\nstream S = E.from(Mq, topic: "in").to(Mq, topic: "out")\n'
+    text = f'connector Mq = mqtt(host: "127.0.0.1", port: {broker.port}, client: "{client}", client_id: "{LONG_ID}")\nstream S = E.from(Mq, topic: "in").to(Mq, topic: "out")\n'
     running = Process(f"run-{name}", [binary(), "run", "-c", text], folder).start()
     running.wait_line("state=running")
     device = _client("device")

@@ -184,11 +184,11 @@ static void on_disconnect_packet(void *context, MQTTProperties *properties, enum
 }
 static _Thread_local int connack_socket = -1;
 
-/* "DATE TIME SOCKET CLIENT <- CONNACK rc: 0" comes just before on_connected, on the same thread. */
+/* "DATE TIME SOCKET CLIENT <- CONNACK rc: 0" is the last packet that a thread tells of before on_connected. Long lines are cut. */
 static void on_trace(enum MQTTASYNC_TRACE_LEVELS level, char *line)
 {
-    (void)level;
-    if (strstr(line, " <- CONNACK ") != NULL && sscanf(line, "%*s %*s %9d", &connack_socket) != 1) connack_socket = -1;
+    int socket;
+    if (level == MQTTASYNC_TRACE_PROTOCOL && sscanf(line, "%*s %*s %9d", &socket) == 1) connack_socket = socket;
 }
 static void socket_switch_on(int socket, int option)
 {
