@@ -195,6 +195,7 @@ void connector_param_append_shown(struct text_builder *out, struct text type, st
     const struct connector_rule *rule = connector_rule_find(type, name);
     if (is_reference(value)) text_append(out, value);
     else if (rule == NULL || rule->value == CONNECTOR_SECRET) text_append_cstr(out, CONNECTOR_MASK);
+    else if (text_starts_with(value, "/") && rule->value != CONNECTOR_PATH) text_append(out, value);      /* a topic or a file */
     else url_append_masked(out, value);
 }
 

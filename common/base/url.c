@@ -151,9 +151,10 @@ static struct text password_of(struct text authority)
 struct text url_secret(struct text source, size_t from)
 {
     const char *begin = source.length == 0 ? NULL : memmem(source.data, source.length, "://", 3);
-    if (begin == NULL) return TEXT("");
+    bool is_target = text_starts_with(source, "/");
+    if (begin == NULL && !is_target) return TEXT("");
     const char *first = source.data + from;
-    struct text rest = text_slice(begin + 3, source.length - (size_t)(begin + 3 - source.data)), head, pair, name, secret;
+    struct text rest = is_target ? source : text_slice(begin + 3, source.length - (size_t)(begin + 3 - source.data)), head, pair, name, secret;
     bool has_more = text_cut(rest, '?', &head, &rest);
     text_cut(head, '/', &head, &pair);
     secret = password_of(head);

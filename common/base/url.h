@@ -38,7 +38,7 @@ MUST_CHECK int url_parse_with_user(struct url *out, const char *source, unsigned
 bool url_is_address(const char *source);
 
 /* What nobody shall read in a URL: the password, and each value of the query, where keys and signatures stand. The first of them that begins at or
- * behind `from`, as it is written there; empty: there is none (any more), or it is no URL. */
+ * behind `from`, as it is written there; empty: there is none (any more), or it is neither a URL nor its target (/path?query). */
 struct text url_secret(struct text source, size_t from);
 /* The URL with "***" for each of them; anything else as it is. */
 void url_append_masked(struct text_builder *out, struct text source);

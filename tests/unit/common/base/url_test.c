@@ -88,7 +88,8 @@ TEST(addresses_and_what_is_shown_of_a_url)
     static const char *const shown[][2] = { { "mqtt://u:secret@h:1/", "mqtt://u:***@h:1/" }, { "mqtt://u@h/a:b@c", "mqtt://u@h/a:b@c" },
                                             { "env:URL", "env:URL" }, { "http://h:1/x", "http://h:1/x" },
                                             { "https://u:pw@h/x?a=1&token=t&&b=&flag", "https://u:***@h/x?a=***&token=***&&b=&***" },
-                                            { "http://h?q=a:b@c/d", "http://h?q=***" }, { "a/b?c=d", "a/b?c=d" } };
+                                            { "http://h?q=a:b@c/d", "http://h?q=***" }, { "a/b?c=d", "a/b?c=d" },
+                                            { "/mqtt?token=t://u", "/mqtt?token=***" } };
     for (size_t i = 0; i < ARRAY_COUNT(shown); i++) {
         text_builder_clear(&out);
         url_append_masked(&out, text_of(shown[i][0]));
