@@ -1,6 +1,7 @@
 /* Runs every registered test, or those whose name contains argv[1]; exit code 1 if one failed. */
 #include "tests/unit/test.h"
 
+#include <malloc.h>
 #include <netinet/in.h>
 #include <signal.h>
 #include <stdarg.h>
@@ -64,6 +65,13 @@ static unsigned take_port_block(void)
     }
     UNREACHABLE();
 }
+
+#if defined(__SANITIZE_ADDRESS__) || defined(__SANITIZE_THREAD__)
+size_t __sanitizer_get_current_allocated_bytes(void);
+size_t test_heap_bytes(void) { return __sanitizer_get_current_allocated_bytes(); }
+#else
+size_t test_heap_bytes(void) { return mallinfo2().uordblks + mallinfo2().hblkhd; }
+#endif
 
 uint64_t test_setting(const char *name, uint64_t otherwise)
 {

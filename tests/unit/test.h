@@ -25,6 +25,9 @@
 /* A number from the environment, for searches that are longer than the suite. */
 uint64_t test_setting(const char *name, uint64_t otherwise);
 
+/* Allocated and not freed, by the allocator that is in use: that of a sanitizer tells mallinfo nothing. */
+size_t test_heap_bytes(void);
+
 /* A free port of loopback that no other test on this machine is given while this process lives. */
 uint16_t test_port(void);
 

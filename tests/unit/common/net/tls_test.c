@@ -3,7 +3,6 @@
 #include "tests/unit/common/net/fixture.h"
 #include "tests/unit/common/net/identity.h"
 
-#include <malloc.h>
 #include <stdio.h>
 #include <unistd.h>
 
@@ -237,8 +236,8 @@ TEST(contexts_share_the_authorities_of_the_system)
     static const struct tls_files none = { 0 };
     struct tls_context *contexts[11];
     CHECK_INT(tls_context_open(&contexts[0], TLS_CLIENT, &none), 0);
-    size_t before = mallinfo2().uordblks;
+    size_t before = test_heap_bytes();
     for (size_t i = 1; i < ARRAY_COUNT(contexts); i++) CHECK_INT(tls_context_open(&contexts[i], TLS_CLIENT, &none), 0);
-    CHECK(mallinfo2().uordblks - before < 10 * 50000);
+    CHECK(test_heap_bytes() - before < 10 * 50000);
     for (size_t i = 0; i < ARRAY_COUNT(contexts); i++) tls_context_close(contexts[i]);
 }

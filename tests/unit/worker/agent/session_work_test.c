@@ -1,7 +1,6 @@
 /* Desired, Assign, Revoke and Report: level-triggered, by epoch and index. */
 #include "tests/unit/worker/agent/session_run.h"
 
-#include <malloc.h>
 #include <stdio.h>
 
 static struct run *connected(void)
@@ -282,7 +281,7 @@ TEST(orders_before_the_acknowledgement_are_counted_as_early)
 TEST(what_stopped_long_ago_is_forgotten)
 {
     struct run *run = running();
-    struct mallinfo2 before = { 0 };
+    size_t before = 0;
     for (unsigned i = 1; i <= 20000; i++) {
         char json[256], id[16];
         (void)snprintf(id, sizeof id, "q%u", i);
@@ -291,9 +290,9 @@ TEST(what_stopped_long_ago_is_forgotten)
         run_frame(run, 1, json);
         run_instance(run, id, 1, RUN_STOPPED, false);
         run_clear(run);
-        if (i == 5000) before = mallinfo2();
+        if (i == 5000) before = test_heap_bytes();
     }
-    CHECK(mallinfo2().uordblks < before.uordblks + (1u << 18));
+    CHECK(test_heap_bytes() < before + (1u << 18));
     run_frame(run, 1, ASSIGN("6", ASSIGNMENT("p", "1")));
     CHECK_TRACE(run, "");                              /* what runs is not forgotten, and its epoch neither */
     run_free(run);

@@ -1,5 +1,4 @@
 /* First starts have their turn; what ran before waits for none. */
-#include <malloc.h>
 #include <stdio.h>
 #include <unistd.h>
 
@@ -83,7 +82,7 @@ TEST(what_was_deleted_leaves_nothing_behind)
 {
     static char source[8192];
     struct rig rig;
-    struct mallinfo2 before = { 0 };
+    size_t before = 0;
     char id[16];
     log_configure(&(struct log_options){ .node = "test", .level = LOG_ERROR, .fd = STDERR_FILENO });
     (void)snprintf(source, sizeof source, "%s #%0*d", SOURCE, (int)(sizeof source - sizeof SOURCE - 4), 0);
@@ -94,9 +93,9 @@ TEST(what_was_deleted_leaves_nothing_behind)
         if (i % 2 == 0) CHECK(rig_until(&rig, is_running, id));
         rig.state = RUN_STARTING;
         CHECK(host_stop(rig.host, id, 1, true) && rig_until(&rig, has_stopped, NULL));
-        if (i == 1200) before = mallinfo2();
+        if (i == 1200) before = test_heap_bytes();
     }
-    CHECK(mallinfo2().uordblks < before.uordblks + (1u << 19));
+    CHECK(test_heap_bytes() < before + (1u << 19));
     rig_close(&rig);
     log_configure(&(struct log_options){ .node = "test", .level = LOG_INFO, .fd = STDERR_FILENO });
 }
