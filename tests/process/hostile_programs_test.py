@@ -1,7 +1,7 @@
 """Programs of 64 KiB made to cost: a diagnostic or a program comes back, in little processor time that grows with the size and not with its square.
 
-The bound of docs/vpl.md is 50 ms. Processor time on a busy machine is not that sharp, so the bound here is several times as long, and what would
-grow with the square is caught by comparing four sizes; `python3 tests/process/hostile_programs_test.py` prints what each program costs.
+The bound of docs/vpl.md is 50 ms. Here no time is judged, only how it compares with that of an empty program on the same machine, and with that of
+an eighth of the size; `python3 tests/process/hostile_programs_test.py` prints what each program costs.
 """
 import json
 import random
@@ -17,8 +17,7 @@ if __name__ == "__main__":
 from tests.harness.cluster import binary            # noqa: E402
 
 SIZE = 65536
-SLOWER = 20 if "asan" in binary() else 6 if "debug" in binary() else 1
-BOUND_S = 0.3 * SLOWER
+SLOWER = 6 if "debug" in binary() or "asan" in binary() else 1          # beside the start of the process
 
 
 def filled(size, piece, head="", tail=""):
@@ -128,9 +127,10 @@ def test_a_hostile_program_is_answered_at_once(tmp_path, shape):
     assert done.returncode == (0 if answer["valid"] else 1), done.stderr[-2000:]
     assert answer["valid"] or answer["diagnostics"][0]["message"] != "", answer
     assert len(answer["diagnostics"]) <= 20
-    assert large < BOUND_S, f"{large * 1000:.0f} ms of processor time"
-    small, _ = cost(tmp_path / "p.vpl", program(shape, SIZE // 8))
-    assert large < 20 * small + 0.06 * SLOWER, f"{small * 1000:.0f} ms for an eighth, {large * 1000:.0f} ms for all of it: more than linear"
+    (empty, _), (small, _) = cost(tmp_path / "p.vpl", b""), cost(tmp_path / "p.vpl", program(shape, SIZE // 8))
+    times = f"{empty * 1000:.0f} ms for nothing, {small * 1000:.0f} ms for an eighth, {large * 1000:.0f} ms for all of it"
+    assert large < 70 * SLOWER * empty, times
+    assert large < 20 * small + 14 * SLOWER * empty, f"{times}: more than linear"
 
 
 if __name__ == "__main__":
