@@ -173,9 +173,9 @@ def check_anew(sums, events):
     assert sorted(sums.sums) == [(seq + 2 * SENSORS, n, total + 2 * SENSORS * LENGTH) for seq, n, total in expected(LENGTH * SENSORS)]
 
 
-def without_markers(workers):
+def without_markers(workers, allowed=""):
     cluster = Cluster(coordinators=1, workers=workers)
-    (cluster.broker.folder / "acl").write_text("topic readwrite in/#\ntopic readwrite out/#\n")
+    (cluster.broker.folder / "acl").write_text("topic readwrite in/#\ntopic readwrite out/#\n" + allowed)
     with cluster.broker.config.open("a") as config:
         config.write(f"acl_file {cluster.broker.folder}/acl\n")
     return cluster
@@ -190,16 +190,43 @@ def test_a_broker_that_refuses_the_marker_stops_nothing():
         check_anew(sums, events)
 
 
-def test_a_broker_that_refuses_the_subscription_to_the_marker_stops_nothing():
+def test_a_broker_that_refuses_topics_with_a_dollar_gets_the_marker_without_and_it_is_no_event_for_others():
+    """As ejabberd does."""
+    other = 'stream All = Any.from(mq, topic: "perun/#", dead_letter: "out/other").to(mq, topic: "out/other")\n'
+    with without_markers(workers=1, allowed="topic readwrite perun/#\n") as cluster:
+        sums, events = deploy(cluster, 2)
+        assert cluster.api().post("pipeline-groups?wait=9", {"name": "other", "pipelines": [{"name": "p", "source": other}]}).json["status"] == "running"
+        passed = Sink(cluster.broker.port, ["out/other"], client_id="test-other")
+        events.start(RATE)
+        assert change(cluster, 3) == []
+        check_exact(cluster, sums, events)
+        passed.client.publish("perun/last", '{"seq": 1}', qos=1)
+        assert passed.wait_distinct(1) and (passed.seen("out/other"), passed.count) == ({1}, 1)
+        passed.close()
+        assert [line for line in cluster.workers[0].process.lines if " output_refused " in line] == []
+
+
+def with_subscriptions(*topics):
     cluster = Cluster(coordinators=1, workers=1)
-    allowed = [{"acltype": "subscribePattern", "topic": topic, "allow": True} for topic in ("in/#", "out/#")]
+    allowed = [{"acltype": "subscribePattern", "topic": topic, "allow": True} for topic in ("in/#", "out/#", *topics)]
     (cluster.broker.folder / "rules.json").write_text(json.dumps({
         "defaultACLAccess": {"publishClientSend": True, "publishClientReceive": True, "subscribe": False, "unsubscribe": True}, "clients": [],
         "roles": [{"rolename": "r", "acls": allowed}], "groups": [{"groupname": "all", "roles": [{"rolename": "r"}]}], "anonymousGroup": "all"}))
     with cluster.broker.config.open("a") as config:
         config.write(f"plugin {next(pathlib.Path('/usr/lib').glob('*/mosquitto_dynamic_security.so'))}\n"
                      f"plugin_opt_config_file {cluster.broker.folder}/rules.json\n")
-    with cluster:
+    return cluster
+
+
+def test_a_broker_need_not_allow_the_marker_without_a_dollar():
+    with with_subscriptions("$perun/cut/#") as cluster:
+        sums, events = deploy(cluster, 2)
+        assert change(cluster, 3) == []
+        check_exact(cluster, sums, events)
+
+
+def test_a_broker_that_refuses_the_subscription_to_the_marker_stops_nothing():
+    with with_subscriptions() as cluster:
         sums, events = deploy(cluster, 2)
         change(cluster, 3)
         assert causes(cluster, 3) == {"the number of replicas changed, and the broker refuses a subscription to $perun/cut/#: allow it"}

@@ -4,6 +4,13 @@
 #include "worker/host/instance.h"
 
 #define WAIT_MS 5000u                    /* for the marker, or at it; other replicas wait twice as long for the state */
+#define MARKER "[]"                      /* no events, for a pipeline whose wildcard matches the plain topic */
+
+/* The marker's second topic, for brokers that let no client publish on one that begins with $, as ejabberd. */
+static const char *plain_topic(const struct cut *cut)
+{
+    return cut->topic + (cut->topic[0] == '$');
+}
 
 /* ---- making ---- */
 /* Two connections have no order between them. */
@@ -35,9 +42,11 @@ const char *cut_make(struct instance *instance, const struct run_cut *order)
     *cut = (struct cut){ .phase = order->phase, .id = order->id, .from = order->from, .to = order->to, .topic = mem_strdup(order->topic),
                          .urls = mem_strdup(order->urls == NULL ? "" : order->urls), .last_input = CUT_NO_INPUT };
     if (cut->phase != RUN_CUT_AHEAD) return NULL;
-    lane->filters = mem_realloc_array(lane->filters, lane->filters_count + 1, sizeof *lane->filters);
+    lane->filters = mem_realloc_array(lane->filters, lane->filters_count + 2, sizeof *lane->filters);
     lane->filters[lane->filters_count++] = (struct connection_filter){ .filter = mem_strdup(cut->topic), .qos = 1 };
+    lane->filters[lane->filters_count++] = (struct connection_filter){ .filter = mem_strdup(plain_topic(cut)), .qos = 1 };
     lane->has_marker = true;
+    cut->plain = CUT_PLAIN_SUBSCRIBED;
     return NULL;
 }
 void cut_free(struct cut *cut)
@@ -66,11 +75,36 @@ static void wait_for(struct instance *instance, uint64_t ms)
     instance->cut.until_ms = uv_now(&instance->thread->loop) + ms;
     instance_arm_timer(instance);
 }
+/* The plain topic goes first: a broker that allows the other one alone is as good. */
 bool cut_on_refused(struct lane *lane)
 {
+    struct cut *cut = &lane->instance->cut;
     if (!lane->has_marker || lane->filters_count == 0) return false;
     free(lane->filters[--lane->filters_count].filter);
-    give_up(lane, "the broker refuses a subscription to " RUN_CUT_TOPICS "#: allow it");
+    if (cut->plain == CUT_PLAIN_NONE) give_up(lane, "the broker refuses a subscription to " RUN_CUT_TOPICS "#: allow it");
+    cut->plain = CUT_PLAIN_NONE;
+    return true;
+}
+static void publish_marker(struct lane *lane, const char *topic)
+{
+    lane_publish(lane, &(struct connection_publication){ .topic = text_of(topic), .payload = bytes_of(MARKER, sizeof MARKER - 1), .qos = 1 });
+    instance_flush(lane->instance);
+}
+static bool is_plain_topic(const struct cut *cut, struct text topic)
+{
+    return cut->topic != NULL && text_is(topic, plain_topic(cut));
+}
+/* The second one is published by the timer: a refusal may come in the midst of a publication. */
+bool cut_on_marker_refused(struct lane *lane, struct text topic, const char *reason)
+{
+    struct cut *cut = &lane->instance->cut;
+    if (!text_starts_with(topic, RUN_CUT_TOPICS) && !is_plain_topic(cut, topic)) return false;
+    if (cut->plain != CUT_PLAIN_SUBSCRIBED || !cut->is_due) {
+        lane_say_refused(lane, topic, reason);
+        return true;
+    }
+    cut->plain = CUT_PLAIN_DUE;
+    wait_for(lane->instance, 0);
     return true;
 }
 void cut_close(struct instance *instance)
@@ -79,11 +113,8 @@ void cut_close(struct instance *instance)
     struct lane *lane = marked_lane(instance);
     if (instance->is_closing) return;
     cut->is_due = true;
-    if (lane != NULL && instance->replica == 0 && !cut->is_reached) {
-        lane_publish(lane, &(struct connection_publication){ .topic = text_of(cut->topic), .payload = bytes_of("cut", 3), .qos = 1 });
-        instance_flush(instance);
-    }
     wait_for(instance, lane == NULL || cut->is_reached ? 0 : WAIT_MS);
+    if (lane != NULL && instance->replica == 0 && !cut->is_reached) publish_marker(lane, cut->topic);
 }
 void cut_on_time(struct instance *instance)
 {
@@ -94,6 +125,12 @@ void cut_on_time(struct instance *instance)
         if (lane == NULL) return;
         give_up(lane, "it was at the marker, and no coordinator told it to go on");
         lane_on_room(lane);
+        return;
+    }
+    if (lane != NULL && !cut->is_reached && cut->plain == CUT_PLAIN_DUE) {
+        cut->plain = CUT_PLAIN_PUBLISHED;
+        wait_for(instance, WAIT_MS);
+        publish_marker(lane, plain_topic(cut));
         return;
     }
     if (lane != NULL && !cut->is_reached)
@@ -115,8 +152,9 @@ const struct connection_message *cut_look(struct lane *lane, const struct connec
 {
     struct instance *instance = lane->instance;
     struct cut *cut = &instance->cut;
-    if (message->topic.length > 0 && message->topic.data[0] == '$' && text_starts_with(message->topic, RUN_CUT_TOPICS)) {
-        if (lane->has_marker && text_is(message->topic, cut->topic)) reach(lane);
+    bool is_plain = is_plain_topic(cut, message->topic);
+    if (is_plain || (message->topic.length > 0 && message->topic.data[0] == '$' && text_starts_with(message->topic, RUN_CUT_TOPICS))) {
+        if (lane->has_marker && (is_plain || text_is(message->topic, cut->topic))) reach(lane);
         return NULL;
     }
     if (lane->has_marker && !message->is_retained) cut->last_input = bytes_hash(BYTES_HASH_SEED, message->payload.data, message->payload.length) | 2;

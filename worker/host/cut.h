@@ -8,6 +8,12 @@
 struct instance;
 struct lane;
 
+enum cut_plain {                         /* the marker's second topic, which has no $ */
+    CUT_PLAIN_NONE,
+    CUT_PLAIN_SUBSCRIBED,
+    CUT_PLAIN_DUE,                       /* the broker has refused the marker on the first */
+    CUT_PLAIN_PUBLISHED,
+};
 struct cut {
     /* constant once the instance is made */
     enum run_cut_phase phase;
@@ -16,6 +22,7 @@ struct cut {
     char *topic, *urls;
     /* data thread */
     const char *lack;                    /* why it does not stop at the marker; NULL: it does, as far as is known */
+    enum cut_plain plain;
     bool is_reached;                     /* it takes no input any more */
     bool is_due;                         /* its successor waits */
     uint64_t until_ms;                   /* loop time when it waits no longer for either; 0: it does not wait */
@@ -35,7 +42,8 @@ const char *cut_make(struct instance *instance, const struct run_cut *order);
 void cut_free(struct cut *cut);
 
 /* ---- data thread ---- */
-bool cut_on_refused(struct lane *lane);  /* its filters were. True: that of the marker is none of them any more */
+bool cut_on_refused(struct lane *lane);  /* its filters were. True: one of the marker is none of them any more */
+bool cut_on_marker_refused(struct lane *lane, struct text topic, const char *reason);    /* a publication was. False: it is no marker */
 /* Of a replica with a partition key. NULL: it is no input. Else the message, or *room, which says among how many it is shared out. */
 const struct connection_message *cut_look(struct lane *lane, const struct connection_message *message, struct connection_message *room);
 void cut_close(struct instance *instance);               /* instance_close at the marker, or without it after a while */

@@ -117,8 +117,8 @@ void lane_on_refused(void *self, const struct connection_publication *publicatio
     struct instance *instance = lane->instance;
     const struct dead_letter_target *target = lane->outputs_dead_letter;
     bool is_of_letter = is_letter(lane, publication), is_lost = target == NULL || is_of_letter;
+    if (cut_on_marker_refused(lane, publication->topic, reason)) return;       /* a marker is no output */
     lane_say_refused(lane, publication->topic, reason);
-    if (text_starts_with(publication->topic, RUN_CUT_TOPICS)) return;          /* a marker is no output */
     instance->outputs_refused += !is_of_letter;
     instance->refused_lost += is_lost;
     if (is_lost) return;                           /* no letters about letters */

@@ -95,7 +95,7 @@ struct lane {                            /* one connection of an instance; sever
     struct connect_turn turn;
     struct gate_turn gate;
     uint64_t former_until_ms;            /* is_former: loop time when the broker will have ended the session by itself */
-    bool has_marker;                     /* its last filter is that of a cut, and the instance stops when the marker comes */
+    bool has_marker;                     /* its last filters are those of a cut, and the instance stops when the marker comes */
     bool is_leaving;                     /* the subscriptions of this connection are given up, as far as asked for */
     bool is_drained;                     /* its broker session is empty and stays so */
     bool is_allowed;                     /* may connect: from the assignment, then anew after each end */
