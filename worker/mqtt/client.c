@@ -14,6 +14,8 @@
 
 #define DOUBT_MS 500u                     /* for a sign of life when others to the same broker fell silent */
 #define CLOSE_MORE_MS 2000u               /* for the second connection of a close */
+#define EVICTION_STAY_MS 50u              /* nothing tells when the other connection has ended */
+#define EVICTION_LEAVE_MS 500u            /* a broker need not hang up after DISCONNECT */
 #define DRAIN_ASK_MS 100u                 /* between two questions whether the session is empty */
 #define DRAIN_ANSWERS 2u
 #define KNOWN_INPUTS 128u                 /* asked for after so many, */
@@ -274,6 +276,7 @@ static void client_drop_link(struct mqtt_client *c)
     c->drain = (struct client_drain){ 0 };
     c->known = (struct client_known){ 0 };
     c->marking = (struct client_marking){ 0 };
+    c->eviction.phase = EVICTION_NONE;
     c->unacked = c->acks_unsent = 0;
     c->owed_ms = c->doubt_ms = 0;
     c->used_bytes = c->waiting_bytes = 0;
@@ -296,6 +299,7 @@ void client_finish(struct mqtt_client *c)
     client_wake(c);
 }
 static void client_left(struct mqtt_client *c);
+static void client_connect_again(struct mqtt_client *c);
 
 void client_end(struct mqtt_client *c, enum connection_end end, const char *why)
 {
@@ -318,6 +322,10 @@ void client_end(struct mqtt_client *c, enum connection_end end, const char *why)
 static void on_link_end(void *self, const char *reason)
 {
     struct mqtt_client *c = self;
+    if (client_is_evicting(c)) {
+        client_connect_again(c);
+        return;
+    }
     bool was_up = c->phase == CLIENT_UP, is_tls_trouble = c->tls != NULL && tcp_link_is_open(c->link);
     enum connection_end end_of_link = tcp_link_was_closed(c->link) ? CONNECTION_CLOSED : CONNECTION_LOST;
     /* A broker of MQTT 3.1.1 may just hang up on a version 5 CONNECT. */
@@ -499,11 +507,38 @@ static void client_connect(struct connection *connection)
     c->phase = CLIENT_CONNECTING;
     client_open_link(c);
 }
+/* Whether it is RabbitMQ is not known yet; that it has refused MQTT 5 is. */
+bool client_evict(struct mqtt_client *c)
+{
+    if (!c->base.options.has_memory || !c->mqtt.is_v5 || c->is_v5 || c->eviction.phase == EVICTION_DONE) return false;
+    c->eviction = (struct client_eviction){ .phase = EVICTION_STAYING };
+    (void)uv_timer_start(&c->timer, on_timer, EVICTION_STAY_MS, 0);
+    return true;
+}
+static void client_connect_again(struct mqtt_client *c)
+{
+    client_drop_link(c);
+    c->eviction.phase = EVICTION_DONE;
+    client_open_link(c);
+}
+static void client_on_connect_time(struct mqtt_client *c)
+{
+    switch (c->eviction.phase) {
+    case EVICTION_NONE: case EVICTION_DONE: client_end(c, CONNECTION_UNREACHABLE, "no answer"); return;
+    case EVICTION_LEAVING: client_connect_again(c); return;
+    case EVICTION_STAYING:
+        c->eviction.phase = EVICTION_LEAVING;
+        (void)uv_timer_start(&c->timer, on_timer, EVICTION_LEAVE_MS, 0);
+        mqtt_disconnect_write(tcp_link_out(c->link), false, false);
+        tcp_link_flush(c->link);
+        return;
+    }
+}
 static void on_timer(uv_timer_t *timer)
 {
     struct mqtt_client *c = container_of(timer, struct mqtt_client, timer);
     switch (c->phase) {
-    case CLIENT_CONNECTING: client_end(c, CONNECTION_UNREACHABLE, "no answer"); return;
+    case CLIENT_CONNECTING: client_on_connect_time(c); return;
     case CLIENT_EMPTYING: case CLIENT_LEAVING: case CLIENT_FAREWELL: client_finish(c); return;
     case CLIENT_IDLE: case CLIENT_CLOSED: return;
     case CLIENT_UP: client_look(c); return;

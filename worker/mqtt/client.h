@@ -62,6 +62,19 @@ struct client_marking {                  /* connection_class.mark */
     uint8_t refused;                     /* the first reason; 0: none */
     bool lacks_v5;                       /* this connection could not do it */
 };
+/* RabbitMQ before 3.13 serves a new connection before it has ended the one that had the session, so what that one had not acknowledged comes behind newer
+ * inputs. Who remembers inputs therefore connects twice: the first connection only evicts the other one, takes nothing, and leaves in order. */
+enum client_eviction_phase {
+    EVICTION_NONE,
+    EVICTION_STAYING,                    /* the broker ends the other connection meanwhile */
+    EVICTION_LEAVING,                    /* DISCONNECT is written */
+    EVICTION_DONE,                       /* this is the second connection */
+};
+struct client_eviction {
+    enum client_eviction_phase phase;
+    uint32_t fresh_count;
+    uint64_t fresh[32];                  /* hashes of what came first on the first connection: no repetitions, whatever the second says. RabbitMQ sends 10 */
+};
 struct mqtt_client {
     struct connection base;
     struct mqtt_options mqtt;
@@ -88,6 +101,7 @@ struct mqtt_client {
     bool has_subscription_ids;           /* the broker tells by which one a message came */
     struct client_drain drain;
     struct client_marking marking;
+    struct client_eviction eviction;
     uint64_t inputs;                     /* PUBLISH packets taken on this connection */
     struct client_known known;
     uint32_t unacked;                    /* of these, not acknowledged by us; QoS 1 and 2 */
@@ -134,6 +148,10 @@ static inline struct mqtt_client *client_of(struct connection *connection)
 {
     return container_of(connection, struct mqtt_client, base);
 }
+static inline bool client_is_evicting(const struct mqtt_client *c)
+{
+    return c->eviction.phase == EVICTION_STAYING || c->eviction.phase == EVICTION_LEAVING;
+}
 static inline bool client_is_up(const struct mqtt_client *c)
 {
     return c->phase == CLIENT_UP || c->phase == CLIENT_EMPTYING;
@@ -156,6 +174,7 @@ static inline uint64_t client_now_ms(const struct mqtt_client *c)
 /* ---- client.c ---- */
 /* The connection is over and on_ended says so; while closing it is the end of the close. */
 void client_end(struct mqtt_client *c, enum connection_end end, const char *why);
+bool client_evict(struct mqtt_client *c);                /* CONNACK says that the session is there. True: this connection is only the first of two */
 void client_finish(struct mqtt_client *c);
 void client_ping(struct mqtt_client *c);                    /* written, not yet sent */
 void client_release(void *self, uint16_t id);            /* PUBREL of an output */

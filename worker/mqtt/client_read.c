@@ -30,6 +30,7 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
         client_finish(c);
         return;
     }
+    if (connack->has_session && client_evict(c)) return;
     if (connack->keepalive_s > 0) c->mqtt.keepalive_s = connack->keepalive_s;
     acceptance_on_up(&c->acceptance, &(struct acceptance_limits){ connack->packet_bytes_max, connack->qos_max, connack->has_retain, c->is_v5 },
                       client_now_ms(c));
@@ -213,12 +214,32 @@ static int client_note_input(struct mqtt_client *c, const struct mqtt_publish *p
         atomic_fetch_add_explicit(&c->base.options.stats->window_exceeded, 1, memory_order_relaxed);
     return 0;
 }
+static uint64_t hash_of(const struct mqtt_publish *publish)
+{
+    return bytes_hash(bytes_hash(BYTES_HASH_SEED, publish->topic.data, publish->topic.length), publish->payload.data, publish->payload.length);
+}
+static void client_note_fresh(struct client_eviction *eviction, const struct mqtt_publish *publish)
+{
+    if (publish->qos > 0 && !publish->is_duplicate && eviction->fresh_count < ARRAY_COUNT(eviction->fresh))
+        eviction->fresh[eviction->fresh_count++] = hash_of(publish);
+}
+/* Else an event that equals an earlier one to the byte would be taken for its repetition. */
+static bool client_was_fresh(struct client_eviction *eviction, const struct mqtt_publish *publish)
+{
+    for (uint32_t i = 0; i < eviction->fresh_count; i++) {
+        if (eviction->fresh[i] != hash_of(publish)) continue;
+        eviction->fresh[i] = eviction->fresh[--eviction->fresh_count];
+        return true;
+    }
+    return false;
+}
 static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *publish)
 {
     struct connection_message message = { .topic = publish->topic, .payload = publish->payload, .received_ns = c->taken_ns,
                                           .ack = (uint64_t)publish->qos << 48 | (uint64_t)c->generation << 16 | publish->id, .qos = publish->qos,
                                           .is_duplicate = publish->is_duplicate, .has_new_id = c->has_new_ids, .is_retained = publish->is_retained,
                                           .subscription = c->has_subscription_ids ? publish->subscription : c->subscription };
+    if (publish->is_duplicate && c->has_new_ids && client_was_fresh(&c->eviction, publish)) message.is_duplicate = false;
     struct connection_stats *stats = c->base.options.stats;
     uint64_t received = atomic_load_explicit(&stats->messages_received, memory_order_relaxed);       /* one writer: no locked instruction */
     atomic_store_explicit(&stats->messages_received, received + 1, memory_order_relaxed);
@@ -246,6 +267,10 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
     uint16_t id;
     uint8_t code;
     bool is_up = client_is_up(c);
+    if (!is_up && client_is_evicting(c)) {
+        if (mqtt_frame_type(frame) == MQTT_PUBLISH && mqtt_publish_read(frame->first, body, false, &publish) == 0) client_note_fresh(&c->eviction, &publish);
+        return 0;
+    }
     switch ((int)mqtt_frame_type(frame)) {
     case MQTT_CONNACK:
         if (is_up || c->has_answered || mqtt_connack_read(body, c->is_v5, &connack) != 0) return ERR_PROTOCOL;
@@ -294,7 +319,7 @@ static bool client_may_take(struct mqtt_client *c, const struct mqtt_frame *fram
 {
     if (mqtt_frame_type(frame) != MQTT_PUBLISH) return true;
     bool is_closing = c->phase == CLIENT_EMPTYING || c->phase == CLIENT_LEAVING;
-    return !is_closing && !client_has_many(c) && c->base.options.events->can_take(c->base.options.self);
+    return client_is_evicting(c) || (!is_closing && !client_has_many(c) && c->base.options.events->can_take(c->base.options.self));
 }
 /* Tells of the payload of the first packet of *ahead, if that is whole and has one. */
 static void client_announce(struct mqtt_client *c, struct bytes *ahead)
