@@ -7,8 +7,8 @@ import uuid
 import pytest
 
 from scripted_coordinator import ScriptedCoordinator, assignment
-from tests.harness.broker import Bridge
-from tests.harness.cluster import PATIENT, Broker, binary
+from tests.harness.broker import LOGINS, Bridge, kind, new_broker
+from tests.harness.cluster import PATIENT, binary
 from tests.harness.http import Api
 from tests.harness.load import Sink
 from tests.harness.process import Process, free_port, on_small_disk, wait_until
@@ -40,7 +40,7 @@ class Managed:
 
     def assign(self, pipeline, epoch, broker, **more):
         self.index += 1
-        connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(broker.port), **self.params}}
+        connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(broker.port), **LOGINS.get(kind(), {}), **self.params}}
         self.boss.send({"type": "Assign", "index": self.index, "assignment": assignment(pipeline, epoch, self.program, connectors=[connector], **more)})
 
     def run(self, pipeline, epoch, broker):
@@ -78,7 +78,7 @@ class Line(Sink):
 
 @pytest.fixture
 def world(tmp_path):
-    broker = Broker(tmp_path)
+    broker = new_broker(tmp_path)
     broker.start()
     workers = [Managed(tmp_path, f"w-{i}") for i in (1, 2)]
     line = Line(broker.port)
@@ -213,11 +213,18 @@ def test_who_connects_after_its_standby_took_over_writes_nothing(world):
     bridge, pipeline = Bridge(broker.port).open(), str(uuid.uuid4())
     one.run(pipeline, 1, bridge)
     follow(pipeline, broker, one, two, 1)
-    bridge.forth = lambda _: b""
+    is_deaf = not broker.sends_one_at_a_time             # else the next input waits for an acknowledgement
+
+    def lose(data):
+        nonlocal is_deaf
+        is_deaf = is_deaf or b"Fives" in data
+        return b"" if is_deaf else data
+    bridge.forth = lose
     line.publish(10)
-    wait_until(lambda: series(one, "mqtt_inflight_messages") == [2], 20, "two results to be under way")
+    wait_until(lambda: series(one, "mqtt_inflight_messages") == [1 if broker.sends_one_at_a_time else 2], 20, "results to be under way")
+    since = len(one.boss.received)                       # a broker without MQTT 5 has made it say so before
     bridge.cut()
-    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, state="starting")
+    one.boss.wait("Report", since=since, pipeline_id=pipeline, epoch=1, state="starting")
     one.assign(pipeline, 1, bridge, standby={"epoch": 2, "url": two.url})
     two.run(pipeline, 2, broker)
     line.check()

@@ -27,17 +27,25 @@ stream Silent = High as h .not(Low where dev == h.dev).within(40ms).emit(seq: h.
 """
 PATTERN_TOPICS = ["out/bursts", "out/met", "out/rise", "out/silent"]
 KINDS = ["low", "high", "mid", "mid", "mid", "mid", "mid", "mid"]
+QUEUE_SPARE = 500                        # inputs: their results are out before the broker has their acknowledgements
 END_MS = 10000                           # the last event comes so much later: all that waits for a time ends
 
 
 class Readings(Source):
-    """One topic; two events a millisecond by their own clock, which never is ahead of the real one."""
+    """One topic; two events a millisecond by their own clock, which never is ahead of the real one.
 
-    def __init__(self, port, seed):
-        super().__init__(port, ["in/0"], client_id="readings")
+    It leaves no more at the broker than that can hold for a pipeline: what a full queue drops tells nothing of perun, and D-B04 has it."""
+
+    def __init__(self, broker, seed, results):
+        super().__init__(broker.port, ["in/0"], client_id="readings")
+        self.queue_max, self.results = broker.queue_max, results
         self.random = random.Random(seed)
         self.begin_ms = int(time.time() * 1000) - END_MS
         self.payloads = []
+
+    def has_room(self):
+        is_queue_full = self.queue_max is not None and self.sent - self.results.inputs_done() >= self.queue_max - QUEUE_SPARE
+        return super().has_room() and not is_queue_full
 
     def publish_one(self, later_ms=0):
         seq = self.sent
@@ -53,11 +61,18 @@ class Results(Sink):
 
     def __init__(self, port, topics):
         self.came = {topic: [] for topic in topics}
+        self.newest = dict.fromkeys(topics, 0)           # the last input that a result names
         super().__init__(port, topics, client_id="results")
 
     def _on_message(self, client, data, message):
         self.came[message.topic].append(message.payload.decode())
+        self.newest[message.topic] = max(self.newest[message.topic], json.loads(message.payload)["seq"])
         super()._on_message(client, data, message)
+
+    def inputs_done(self):
+        """So many at least has each of the pipelines taken."""
+        totals = self.newest["out/totals"]
+        return min(totals, max(self.newest.get(topic, totals) for topic in PATTERN_TOPICS))
 
     def once(self, topic):
         return list(dict.fromkeys(self.came[topic]))
@@ -101,7 +116,7 @@ class Remembering:
             answer = self.cluster.api().post("pipeline-groups?wait=9", spec)
             assert answer.status == 201 and answer.json["status"] == "running", answer
             self.results = Results(self.cluster.broker.port, ["out/totals", *(PATTERN_TOPICS if "patterns" in self.programs else [])])
-            self.source = Readings(self.cluster.broker.port, self.drill.seed).start(EVENTS_S_QUICK if self.drill.is_quick else EVENTS_S)
+            self.source = Readings(self.cluster.broker, self.drill.seed, self.results).start(EVENTS_S_QUICK if self.drill.is_quick else EVENTS_S)
             self.wait_in_sync()
             return self
         except BaseException:

@@ -20,10 +20,15 @@ def kind():
 
 class Broker:
     """mosquitto with the shipped configuration's settings, on a port and a folder of its own."""
+    has_qos_2 = True
+    has_fence = True                     # it tells whether a session held a subscription
+    saves_sessions = True                # when it stops in order
+    sends_one_at_a_time = False
+    queue_max = None                     # messages that may wait in a session; None: more than any test leaves there
 
     def __init__(self, folder, port=None, extra="", name="broker"):
         self._place(folder, name, port)
-        self.config = self.folder / "mosquitto.conf"
+        self.config, self.saved = self.folder / "mosquitto.conf", self.folder / "mosquitto.db"
         shipped = (ROOT / "docker/mosquitto.conf").read_text()
         kept = [l for l in shipped.split("\n") if not l.startswith(("listener", "persistence_location", "user ", "log_dest", "include_dir"))]
         user = "user root\n" if os.geteuid() == 0 else ""
@@ -34,6 +39,7 @@ class Broker:
     def _place(self, folder, name, port=None):
         self.folder = pathlib.Path(folder) / name
         self.folder.mkdir(parents=True, exist_ok=True)
+        self.saved = self.folder / "data"
         self.host = self.address = "127.0.0.1"
         self.port = port or free_port()
 
@@ -61,7 +67,10 @@ class Broker:
         """Without the sessions and messages that it had stored."""
         if self.process.is_alive():
             self.process.terminate()
-        (self.folder / "mosquitto.db").unlink()
+        if self.saved.is_dir():
+            shutil.rmtree(self.saved)
+        else:
+            self.saved.unlink()
         return self.start()
 
     def stop(self):
@@ -70,6 +79,9 @@ class Broker:
 
 class Ejabberd(Broker):
     """Everybody may log in, and there is nothing but MQTT; what that does is as installed."""
+    has_fence = saves_sessions = False
+    sends_one_at_a_time = True
+    queue_max = 5000                     # one more, and it ends the session with all of them
 
     def __init__(self, folder, name="broker"):
         self._place(folder, name)
@@ -84,7 +96,7 @@ modules:
 """)
         env = {"HOME": str(self.folder), "ERL_LIBS": ":".join(map(str, pathlib.Path("/usr/lib").glob("*-linux-gnu"))),
                "EJABBERD_CONFIG_PATH": str(config), "EJABBERD_LOG_PATH": str(self.folder / "ejabberd.log")}
-        self.process = Process(name, ["erl", "-noinput", "-mnesia", "dir", f'"{self.folder}/data"', "-s", "ejabberd"], self.folder, env=env)
+        self.process = Process(name, ["erl", "-noinput", "-mnesia", "dir", f'"{self.saved}"', "-s", "ejabberd"], self.folder, env=env)
 
     def start(self):
         return self._start("Start accepting TCP connections", ERLANG_START_TIMEOUT_S)
@@ -92,6 +104,7 @@ modules:
 
 class RabbitMQ(Broker):
     """Only the plugin for MQTT is added to what is installed."""
+    has_qos_2 = has_fence = False
 
     def __init__(self, folder, name="broker"):
         self._place(folder, name)
@@ -102,7 +115,7 @@ class RabbitMQ(Broker):
                "RABBITMQ_NODENAME": "perun@localhost", "RABBITMQ_DIST_PORT": str(node_port),
                "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "-kernel inet_dist_use_interface {127,0,0,1}",
                "RABBITMQ_CONFIG_FILE": str(self.folder / "rabbitmq"), "RABBITMQ_ENABLED_PLUGINS_FILE": str(self.folder / "plugins"),
-               "RABBITMQ_MNESIA_BASE": str(self.folder / "data"), "RABBITMQ_LOG_BASE": str(self.folder),
+               "RABBITMQ_MNESIA_BASE": str(self.saved), "RABBITMQ_LOG_BASE": str(self.folder),
                "detached": "yes"}        # its script becomes the broker, so that the broker is our child
         self.names = Process(f"{name}-names", ["epmd"], self.folder, env=env)        # else it starts one that stays
         self.process = Process(name, [PACKAGES["rabbitmq"][1]], self.folder, env=env)

@@ -162,13 +162,16 @@ class Source:
             self.publish_one()
         return self
 
+    def has_room(self):
+        return self.sent - self._acked < INFLIGHT_MAX
+
     def start(self, rate):
         """Publishes `rate` events a second in a thread until stop(), fewer where the machine is too busy: what queues in paho makes it slower still."""
         def run():
             began, sent = time.monotonic(), 0
             while not self._stop.wait(0.005):
                 due = int((time.monotonic() - began) * rate)
-                while sent < due and self.sent - self._acked < INFLIGHT_MAX:
+                while sent < due and self.has_room():
                     self.publish_one()
                     sent += 1
         self._stop.clear()

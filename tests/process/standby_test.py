@@ -10,7 +10,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.preload import PowerCut
 from tests.harness.process import wait_until
-from tests.process.state_test import LONG, PROGRAM, RATE, Results, deploy, differences, finish, once, place, states, wait_elsewhere
+from tests.process.state_test import LONG, PROGRAM, RATE, Results, as_promised, deploy, differences, finish, once, place, states, wait_elsewhere
 
 KILLS = int(os.environ.get("PERUN_KILLS", "4"))
 
@@ -42,7 +42,7 @@ def test_whoever_dies_nothing_is_forgotten(qos):
             wait_until(lambda: (standby(cluster) or {}).get("worker_id") not in (None, victim.id), 30, "another standby")
             victim.start()
         wanted = finish(source, results)
-        assert source.sent > LONG and differences(results.results if qos == 2 else once(results.results), wanted) == []
+        assert source.sent > LONG and differences(as_promised(results.results, qos, cluster.broker), wanted) == []
         assert cluster.events_of("state_lost") == [] and states(cluster, "states_lost") == {"p": 0}
         for worker in cluster.workers:   # news of its state or of its standby are no change of state
             said = [line.split(" pipeline_state ")[1] for line in worker.process.lines if " pipeline_state " in line]
@@ -99,7 +99,7 @@ def test_all_workers_die_at_once_and_nothing_is_forgotten(tmp_path, qos):
                 wait_until(lambda w=worker: cluster.api().get(f"workers/{w.id}").json["status"] == "ready", 30, f"{worker.id} to be back")
         wait_until(lambda: source.sent > LONG, 30, "the long window to be full")
         wanted = finish(source, results)
-        assert differences(results.results if qos == 2 else once(results.results), wanted) == []
+        assert differences(as_promised(results.results, qos, cluster.broker), wanted) == []
         assert cluster.events_of("state_lost") == []
 
 

@@ -9,7 +9,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import wait_until
 from tests.process.standby_test import wait_in_sync
-from tests.process.state_test import PROGRAM, Results, deploy, differences, finish, place, wait_elsewhere
+from tests.process.state_test import PROGRAM, Results, as_promised, deploy, differences, finish, place, wait_elsewhere
 
 EXACT = PROGRAM.replace(")\n", ", qos: 2)\n")
 
@@ -32,12 +32,15 @@ def test_windows_outlive_their_broker(forgets):
             results.wait_acknowledged()
         publish(105)
         if forgets:
-            wait_until(lambda: (cluster.broker.folder / "mosquitto.db").exists(), 30, "the broker to have saved something")
+            wait_until(cluster.broker.saved.exists, 30, "the broker to have saved something")
             cluster.broker.process.kill()
             cluster.broker.restart_empty()
-            assert "let the broker save its sessions" in owner.process.wait_line(" session_lost ")
         else:
             cluster.broker.restart()
+        is_session_lost = forgets or not cluster.broker.saves_sessions
+        if is_session_lost:
+            assert "let the broker save its sessions" in owner.process.wait_line(" session_lost ")
+            wait_until(lambda: cluster.events_of("session_lost"), 30, "the history to tell it")
         wait_until(lambda: sum(series(w, "perun_pipeline_mqtt_reconnects_total") for w in cluster.workers) > 0 and place(cluster)[1] == "Running", 30,
                    "the pipeline to be back")
         source.wait_connected()
@@ -47,7 +50,9 @@ def test_windows_outlive_their_broker(forgets):
         owner = cluster.worker(place(cluster)[0])
         owner.kill()
         publish(102)
-        assert differences(results.results, finish(source, results)) == [] and cluster.events_of("state_lost") == []
+        wanted = finish(source, results)
+        assert differences(as_promised(results.results, 2, cluster.broker), wanted) == [] and cluster.events_of("state_lost") == []
+        assert len(cluster.events_of("session_lost")) == is_session_lost
 
 
 def test_inputs_that_expire_at_the_broker_are_told_by_their_numbers():

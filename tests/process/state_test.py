@@ -110,6 +110,11 @@ def once(results):
     return {topic: [json.loads(r) for r in dict.fromkeys(json.dumps(r) for r in of_topic)] for topic, of_topic in results.items()}
 
 
+def as_promised(results, qos, broker):
+    """As they came where none may come twice."""
+    return results if qos == 2 and broker.has_qos_2 else once(results)
+
+
 def differences(results, wanted):
     """What is wrong, a text for each topic."""
     found = []

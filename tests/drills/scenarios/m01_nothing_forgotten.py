@@ -7,7 +7,6 @@ import time
 
 from tests.drills.remembering import PATTERN_TOPICS, PATTERNS, TOTALS, Remembering, totals_of
 from tests.drills.rig import HANG_S
-from tests.harness import broker
 from tests.harness.process import wait_until
 
 ABOUT = {"id": "D-M01", "title": "Nothing remembered is forgotten", "n": 20, "quick": 1, "local_only": "it finds who follows whom by their processes"}
@@ -101,7 +100,7 @@ def lose_coordinators(load):
     load.drill.sample("results go on without coordinators and standby", load.wait_results(kill(load, standby)))
     said = wait_until(lambda: [line for line in owner.process.lines[since:] if re.search(" standby_(fenced|missed) .*state/totals", line)], HANG_S,
                       "the owner to say how it went on")
-    if broker.kind() == "mosquitto":
+    if load.cluster.broker.has_fence:
         load.drill.gates_of("went on without a fence", " standby_missed " in said[-1])
     for coordinator in load.cluster.coordinators:
         coordinator.start(wait=False)
@@ -161,6 +160,15 @@ FAULTS = {"kill-owner": kill_owner, "kill-standby": kill_standby, "kill-one-afte
 NEEDS_WALL = ("cut-link", "cut-from-coordinators")
 
 
+def gate_once(load):
+    """A broker without QoS 2 may get a result twice, with the same bytes, and the log must say so."""
+    if load.cluster.broker.has_qos_2:
+        load.drill.gate("results repeated at QoS 2", load.results.repeated(PATTERN_TOPICS), 0, "", is_exact=True, n=load.results.count)
+        return
+    is_said = any('lack="QoS 2"' in line for worker in load.cluster.workers for line in worker.process.lines)
+    load.drill.gates_of("no QoS 2, and nobody said so", not is_said)
+
+
 def run(drill, only=(), inputs_each=0, gates=None, patience=PATIENCE):
     """`only`: these faults; `inputs_each`: for each repetition so many inputs at least; `gates`: of their times, as for gate_samples."""
     names = list(only) or drill.only or [name for name in FAULTS if drill.runner.can_cut() or name not in NEEDS_WALL]
@@ -185,7 +193,7 @@ def run(drill, only=(), inputs_each=0, gates=None, patience=PATIENCE):
         lost = sum(p["states_lost"] for p in load.placements().values())         # the history forgets its oldest events
         patterns = load.finish()
         drill.gate("states lost", abs(lost - load.losses), 0, "", is_exact=True)
-        drill.gate("results repeated at QoS 2", load.results.repeated(PATTERN_TOPICS), 0, "", is_exact=True, n=load.results.count)
+        gate_once(load)
         load.compare("out/totals", load.totals(), totals_of(load.source.sent))
         for topic, wanted in patterns.items():
             load.compare(topic, load.results.once(topic), wanted)
