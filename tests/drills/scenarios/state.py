@@ -26,7 +26,8 @@ def tests(*names, times=None):
             drill.gates_of("runs of the tests that failed", done.returncode != 0)
             drill.prove("of the tests", re.search(r"\d+ (passed|failed)", done.stdout))
             if done.returncode != 0:
-                drill.note(done.stdout[-4000:])
+                failures = [line[:500] for line in done.stdout.splitlines() if line.startswith("E ")]          # logs would push them out
+                drill.note("\n".join([done.stdout[-4000:], *failures[:10]]))
     return run
 
 
