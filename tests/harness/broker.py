@@ -23,7 +23,7 @@ class Broker:
     has_qos_2 = True
     has_fence = True                     # it tells whether a session held a subscription
     saves_sessions = True                # when it stops in order
-    sends_one_at_a_time = False
+    sends_one_at_a_time = starts_slowly = False
     queue_max = None                     # messages that may wait in a session; None: more than any test leaves there
 
     def __init__(self, folder, port=None, extra="", name="broker"):
@@ -80,7 +80,7 @@ class Broker:
 class Ejabberd(Broker):
     """Everybody may log in, and there is nothing but MQTT; what that does is as installed."""
     has_fence = saves_sessions = False
-    sends_one_at_a_time = True
+    sends_one_at_a_time = starts_slowly = True
     queue_max = 5000                     # one more, and it ends the session with all of them
 
     def __init__(self, folder, name="broker"):
@@ -105,6 +105,7 @@ modules:
 class RabbitMQ(Broker):
     """Only the plugin for MQTT is added to what is installed."""
     has_qos_2 = has_fence = False
+    starts_slowly = True
 
     def __init__(self, folder, name="broker"):
         self._place(folder, name)

@@ -39,10 +39,15 @@ def test_windows_outlive_their_broker(forgets):
             cluster.broker.restart()
         is_session_lost = forgets or not cluster.broker.saves_sessions
         if is_session_lost:
-            assert "let the broker save its sessions" in owner.process.wait_line(" session_lost ")
             wait_until(lambda: cluster.events_of("session_lost"), 30, "the history to tell it")
-        wait_until(lambda: sum(series(w, "perun_pipeline_mqtt_reconnects_total") for w in cluster.workers) > 0 and place(cluster)[1] == "Running", 30,
-                   "the pipeline to be back")
+            said = wait_until(lambda: [line for w in cluster.workers for line in w.process.lines if " session_lost " in line], 30, "the log to tell it")
+            assert "let the broker save its sessions" in said[0]
+
+        def is_back():                   # one whose broker is away for 5 s is moved, and its successor connects for the first time
+            worker, status = place(cluster)
+            has_reconnected = sum(series(w, "perun_pipeline_mqtt_reconnects_total") for w in cluster.workers) > 0
+            return status == "Running" and (has_reconnected or (cluster.broker.starts_slowly and worker != owner.id))
+        wait_until(is_back, 30, "the pipeline to be back")
         source.wait_connected()
         results.wait_acknowledged()
         publish(103)
