@@ -73,16 +73,23 @@ def pipeline_on(rabbit):
     with rabbit.listener, Cluster(coordinators=1, workers=1, broker=False) as cluster:
         cluster.add_mqtt_connector(url=f"mqtt://127.0.0.1:{rabbit.port}")
         assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": PROGRAM}]}).taken()
-        yield rabbit
+        yield rabbit, cluster
 
 
 def test_what_the_connection_before_had_not_acknowledged_comes_first():
-    with pipeline_on(OldRabbit([(3, False), (4, False)], [(n, True) for n in (1, 2, 3, 4)])) as rabbit:
+    with pipeline_on(OldRabbit([(3, False), (4, False)], [(n, True) for n in (1, 2, 3, 4)])) as (rabbit, _):
         assert [rabbit.next_result(), rabbit.next_result()] == [(1, 2), (3, 4)]
 
 
 def test_an_event_that_equals_an_earlier_one_is_not_taken_for_its_repetition():
-    with pipeline_on(OldRabbit([], [(1, False), (2, False)], [(2, False)], [(2, True), (3, False), (4, False)])) as rabbit:
+    with pipeline_on(OldRabbit([], [(1, False), (2, False)], [(2, False)], [(2, True), (3, False), (4, False)])) as (rabbit, _):
         assert rabbit.next_result() == (1, 2)
         rabbit.connection.shutdown(socket.SHUT_RDWR)
         assert rabbit.next_result(but=(1, 2)) == (2, 3)
+
+
+def test_the_refusal_of_mqtt_5_is_no_failure_for_which_a_pipeline_would_be_moved():
+    with pipeline_on(OldRabbit([], [])) as (_, cluster):
+        worker = cluster.workers[0].process
+        worker.wait_line(" state=running ")
+        assert [line for line in worker.lines if " connected=false " in line] == []

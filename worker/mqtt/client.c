@@ -300,6 +300,19 @@ void client_finish(struct mqtt_client *c)
 }
 static void client_left(struct mqtt_client *c);
 static void client_connect_again(struct mqtt_client *c);
+static void client_open_link(struct mqtt_client *c);
+
+/* MQTT 3.1.1 is tried at once and without a word: coordinators would take the refusal of version 5 for a worker that does not reach its broker, and move
+ * the pipeline on. */
+bool client_try_other_version(struct mqtt_client *c)
+{
+    bool was_v5 = c->is_v5;
+    c->is_v5 = c->mqtt.is_v5 && !was_v5;
+    if (!was_v5 || c->phase != CLIENT_CONNECTING) return false;
+    client_drop_link(c);
+    client_open_link(c);
+    return true;
+}
 
 void client_end(struct mqtt_client *c, enum connection_end end, const char *why)
 {
@@ -329,7 +342,7 @@ static void on_link_end(void *self, const char *reason)
     bool was_up = c->phase == CLIENT_UP, is_tls_trouble = c->tls != NULL && tcp_link_is_open(c->link);
     enum connection_end end_of_link = tcp_link_was_closed(c->link) ? CONNECTION_CLOSED : CONNECTION_LOST;
     /* A broker of MQTT 3.1.1 may just hang up on a version 5 CONNECT. */
-    if (c->phase == CLIENT_CONNECTING && c->sent_ms != 0 && !c->has_answered) c->is_v5 = c->mqtt.is_v5 && !c->is_v5;
+    if (c->phase == CLIENT_CONNECTING && c->sent_ms != 0 && !c->has_answered && client_try_other_version(c)) return;
     if (was_up && acceptance_on_cut(&c->acceptance, NULL, client_now_ms(c))) {
         end_of_link = CONNECTION_CUT;
         reason = ACCEPTANCE_CUT;

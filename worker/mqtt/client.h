@@ -174,6 +174,7 @@ static inline uint64_t client_now_ms(const struct mqtt_client *c)
 /* ---- client.c ---- */
 /* The connection is over and on_ended says so; while closing it is the end of the close. */
 void client_end(struct mqtt_client *c, enum connection_end end, const char *why);
+bool client_try_other_version(struct mqtt_client *c);    /* the broker has refused this one. True: the next attempt is under way */
 bool client_evict(struct mqtt_client *c);                /* CONNACK says that the session is there. True: this connection is only the first of two */
 void client_finish(struct mqtt_client *c);
 void client_ping(struct mqtt_client *c);                    /* written, not yet sent */

@@ -20,7 +20,7 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
     c->has_answered = true;
     if (connack->code != 0) {
         bool is_version = mqtt_is_version_refusal(connack->code);
-        if (is_version) c->is_v5 = c->mqtt.is_v5 && !c->is_v5;
+        if (is_version && client_try_other_version(c)) return;
         client_end(c, is_version ? CONNECTION_BUSY : mqtt_connack_end(connack->code), mqtt_reason_text(connack->code));
         return;
     }
