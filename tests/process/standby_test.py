@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from tests.harness.cluster import Cluster
-from tests.harness.load import Source
+from tests.harness.load import Sink, Source, _client
 from tests.harness.preload import PowerCut
 from tests.harness.process import wait_until
 from tests.process.state_test import LONG, PROGRAM, RATE, Results, as_promised, deploy, differences, finish, once, place, states, wait_elsewhere
@@ -47,6 +47,29 @@ def test_whoever_dies_nothing_is_forgotten(qos):
         for worker in cluster.workers:   # news of its state or of its standby are no change of state
             said = [line.split(" pipeline_state ")[1] for line in worker.process.lines if " pipeline_state " in line]
             assert [line for line, before in zip(said[1:], said) if line == before] == []
+
+
+def test_a_standby_takes_over_behind_more_inputs_than_can_wait():
+    """45 MB come again in front of the broker's answer about the fence, and none may be handled before it."""
+    with Cluster(coordinators=1, workers=2) as cluster:
+        cluster.add_mqtt_connector(inflight="1000", answer_ms="60000")
+        program = 'stream S = E.from(mq, topic: "in").window(1).aggregate(seq: max(seq)).to(mq, topic: "out")'
+        assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": program}]}).json["status"] == "running"
+        sink, device = Sink(cluster.broker.port, ["out"]), _client("device")
+        device.connect(cluster.broker.host, cluster.broker.port)
+        device.loop_start()
+        device.publish("in", '{"seq":450}', 1)
+        sink.wait_distinct(1)
+        wait_in_sync(cluster)
+        owner = cluster.worker(place(cluster)[0])
+        owner.process.freeze()
+        [device.publish("in", json.dumps({"seq": seq, "x": "x" * 100_000}), 1) for seq in range(450)][-1].wait_for_publish()
+        owner.process.kill()
+        sink.wait_distinct(451)
+        assert sink.distinct() == 451
+        sink.close()
+        device.disconnect()
+        device.loop_stop()
 
 
 def begin_move_past_standby(cluster):

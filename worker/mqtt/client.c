@@ -223,9 +223,18 @@ static void client_release_numbers(struct connection *connection, uint64_t numbe
     tcp_link_flush(c->link);
 }
 /* What the broker has to answer: publications, a SUBSCRIBE, a PINGREQ. */
+static bool client_is_owed(const struct mqtt_client *c, uint32_t but_pings)
+{
+    return c->outbox.sent > 0 || c->once.leftovers > 0 || client_is_asking(c) || c->pings > but_pings || c->marking.added + c->marking.removed > 0;
+}
+bool client_is_deaf(const struct mqtt_client *c)
+{
+    return c->rx.length > CLIENT_PAUSED_BYTES_MAX && !client_is_owed(c, c->deaf_pings) && !client_is_full(&c->base) && !client_has_many(c);
+}
 static void client_note_owed(struct mqtt_client *c)
 {
-    if (c->outbox.sent == 0 && c->once.leftovers == 0 && !client_is_asking(c) && c->pings == 0 && c->marking.added + c->marking.removed == 0) {
+    if (c->is_paused && !client_is_deaf(c)) tcp_link_resume(c->link);
+    if (!client_is_owed(c, 0)) {
         c->owed_ms = 0;
         return;
     }
@@ -272,7 +281,7 @@ static void client_drop_link(struct mqtt_client *c)
     c->rx.length = 0;
     c->skip_bytes = 0;
     c->is_subscribing = c->is_unsubscribing = c->is_last_look = false;
-    c->pings = 0;
+    c->pings = c->deaf_pings = 0;
     c->doubtful = (struct client_answer){ 0 };
     c->drain = (struct client_drain){ 0 };
     c->known = (struct client_known){ 0 };
@@ -417,7 +426,6 @@ static void client_look(struct mqtt_client *c)
     bool is_late = c->owed_ms != 0 && now_ms >= client_answer_due_ms(c);
     bool is_deaf = client_is_deaf(c);    /* it may have answered: we do not read */
     if (is_late && is_deaf) c->read_ms = now_ms;
-    if (c->is_paused && !is_deaf) tcp_link_resume(c->link);    /* outputs of another connection's inputs may have filled this one */
     if (is_late && !is_deaf && c->is_last_look) {
         client_end(c, CONNECTION_LOST, client_is_asking(c) ? "the subscription was not answered in time" : "no answer");
         return;
@@ -429,6 +437,7 @@ static void client_look(struct mqtt_client *c)
     }
     if (c->drain.ask_at_ms != 0 && now_ms >= c->drain.ask_at_ms) client_drain_ask(c);
     if (now_ms >= client_ping_due_ms(c)) {
+        c->deaf_pings += is_deaf;
         client_ping(c);
         client_flush(&c->base);
     }

@@ -91,6 +91,7 @@ struct mqtt_client {
     bool is_unsubscribing;               /* UNSUBACK is due */
     uint8_t refused;                     /* reason of the first filter that SUBACK refuses; 0: none */
     uint32_t pings;                      /* PINGRESPs that are due */
+    uint32_t deaf_pings;                 /* the first of them: sent while nothing was read, only to keep the connection */
     uint64_t doubt_ms;                   /* since when it is in doubt whether the broker is there; 0: it is not */
     bool is_last_look;                   /* the answer is late: what has arrived is read once more */
     uint32_t filters_count;              /* it must answer so many */
@@ -161,13 +162,6 @@ static inline bool client_has_many(const struct mqtt_client *c)
 {
     return c->once.rows > 0 && c->unacked + c->incomplete >= ONCE_INPUTS_MAX;
 }
-bool client_is_full(const struct connection *connection);
-/* So many inputs wait that nothing more is read. Unless they wait for this broker's answers, which stand behind whatever else it has sent: then it is
- * read on, and inputs of QoS 0 are dropped. Of the others there are at most `inflight`. */
-static inline bool client_is_deaf(const struct mqtt_client *c)
-{
-    return c->rx.length > CLIENT_PAUSED_BYTES_MAX && !client_is_full(&c->base) && !client_has_many(c);
-}
 /* SUBSCRIBE or UNSUBSCRIBE wait for their answers. */
 static inline bool client_is_asking(const struct mqtt_client *c)
 {
@@ -179,6 +173,10 @@ static inline uint64_t client_now_ms(const struct mqtt_client *c)
 }
 
 /* ---- client.c ---- */
+bool client_is_full(const struct connection *connection);
+/* So many inputs wait that nothing more is read. Never while an answer is needed: it stands behind whatever else the broker has sent. Inputs of QoS 0
+ * are dropped then; of the others there are `inflight`, or what a broker sends that does not mind it. */
+bool client_is_deaf(const struct mqtt_client *c);
 /* The connection is over and on_ended says so; while closing it is the end of the close. */
 void client_end(struct mqtt_client *c, enum connection_end end, const char *why);
 bool client_try_other_version(struct mqtt_client *c);    /* the broker has refused this one. True: the next attempt is under way */

@@ -293,6 +293,7 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
     case MQTT_SUBACK: return is_up ? client_take_suback(c, body) : ERR_PROTOCOL;
     case MQTT_UNSUBACK: return is_up ? client_take_unsuback(c, body) : ERR_PROTOCOL;
     case MQTT_PINGRESP:
+        c->deaf_pings -= c->deaf_pings > 0;
         if (c->pings > 0 && --c->pings == 0) acceptance_on_answer(&c->acceptance);
         client_settle_doubtful(c);
         if (!c->is_paused) client_release_withheld(c);   /* else inputs still lie in front of it */
@@ -398,9 +399,10 @@ static void client_take_between(struct mqtt_client *c)
         if (rc == ERR_BUSY || (rc == 0 && rest.length - frame.head_bytes < frame.body_bytes)) break;
         size_t length = rc == 0 ? frame.head_bytes + frame.body_bytes : 0;
         bool is_input = rc == 0 && mqtt_frame_type(&frame) == MQTT_PUBLISH, is_at_most_once = is_input && (frame.first >> 1 & 3u) == 0;
-        if (is_at_most_once && to - c->used_bytes > CLIENT_PAUSED_BYTES_MAX && !client_is_deaf(c)) {
-            atomic_fetch_add_explicit(&c->base.options.stats->messages_received, 1, memory_order_relaxed);
-            atomic_fetch_add_explicit(&c->base.options.stats->messages_dropped, 1, memory_order_relaxed);
+        bool has_no_room = is_input && to - c->used_bytes > CLIENT_PAUSED_BYTES_MAX && !client_is_deaf(c);
+        if (has_no_room && (is_at_most_once || c->phase == CLIENT_EMPTYING)) {        /* closing: the others come again */
+            atomic_fetch_add_explicit(&c->base.options.stats->messages_received, is_at_most_once, memory_order_relaxed);
+            atomic_fetch_add_explicit(&c->base.options.stats->messages_dropped, is_at_most_once, memory_order_relaxed);
         } else if (is_input) {
             if (to != from) memmove(c->rx.data + to, rest.data, length);
             to += length;
