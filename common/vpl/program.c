@@ -98,6 +98,13 @@ const char *builtin_name(enum builtin builtin)
     return names[builtin];
 }
 
+const struct program_stream *program_stream_find(const struct program *program, struct text name)
+{
+    for (uint32_t i = 0; i < program->streams_count; i++)
+        if (text_equal(program->streams[i].name, name)) return &program->streams[i];
+    return NULL;
+}
+
 /* ---- subscriptions ---- */
 static struct program_subscription subscription_of(const struct program_from *from)
 {

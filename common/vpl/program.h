@@ -597,6 +597,7 @@ struct vpl_options {
  * owns *out (program_free). ERR_INVALID: `why` holds at least one error. */
 MUST_CHECK int vpl_compile(struct program **out, struct text source, const struct vpl_options *options, struct diag_list *why);
 void program_free(struct program *program);                   /* NULL allowed */
+const struct program_stream *program_stream_find(const struct program *program, struct text name);        /* NULL: it has none */
 bool program_remembers(const struct program_stream *stream);  /* it has operators that remember events */
 
 struct program_subscription {                                 /* what a broker is asked for; borrows from the program */

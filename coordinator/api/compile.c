@@ -87,13 +87,6 @@ static void put_feedback(struct json_writer *w, const struct control *control, c
 
 /* ==== what an update forgets ======================================================================================== */
 
-static const struct program_stream *stream_find(const struct program *program, struct text name)
-{
-    for (uint32_t i = 0; i < program->streams_count; i++)
-        if (text_equal(program->streams[i].name, name)) return &program->streams[i];
-    return NULL;
-}
-
 static bool has_state(const struct group *group, uint32_t pipeline)
 {
     for (uint32_t i = 0; i < group->instances.count; i++)
@@ -206,7 +199,7 @@ static bool put_forgotten(struct json_writer *w, const struct control *control, 
     if (vpl_compile(&old, text_of(before->source), options, &ignored) != 0) return true;
     bool forgets = false, is_cut = is_shared_anew(control, group, before, pipeline) && can_stop_at_marker(old, program);
     for (uint32_t i = 0; i < old->streams_count; i++) {
-        const struct program_stream *former = &old->streams[i], *stream = stream_find(program, former->name);
+        const struct program_stream *former = &old->streams[i], *stream = program_stream_find(program, former->name);
         bool stays = is_shared_alike(before, pipeline) || (is_cut && program_is_keyed_by(old, former, pipeline->partition_key));
         bool is_same = stream != NULL && former->fingerprint == stream->fingerprint && stays;
         if (is_same || !program_remembers(former)) continue;

@@ -3,6 +3,7 @@ import threading
 
 import pytest
 
+from tests.harness.broker import Broker
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source
 from tests.harness.process import free_port, wait_until
@@ -71,6 +72,35 @@ def test_updates_that_put_another_connector_in_its_place_lose_nothing(cluster):
             assert answer.status == 200 and answer.json["status"] == "running", answer
     result = drive(cluster, pairs, 2000, update, rate=1500)
     assert result["lost"] == [] and result["foreign"] == [], result
+
+
+def test_what_waits_for_two_connectors_that_are_replaced_stays_apart_and_a_broker_that_is_left_is_named(cluster):
+    second, api = Broker(cluster.folder, name="second").start(), cluster.api()
+    for name, params in {"a": {}, "a2": {"username": "bob"}, "b": {"port": str(second.port)}, "b2": {"port": str(second.port), "username": "bob"}}.items():
+        cluster.add_mqtt_connector(name, **params)
+
+    def deploy(**streams):
+        source = "".join(f'stream {name} = SensorReading.from({connector}, topic: "in").to(a, topic: "{name}")\n' for name, connector in streams.items())
+        assert api.put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": source}]}).json["status"] == "running"
+    deploy(A="a", B="b")
+    sink, sources = Sink(cluster.broker.port, ["A", "B"]), [Source(port, ["in"]) for port in (cluster.broker.port, second.port)]
+    for worker in cluster.workers:
+        worker.process.terminate()
+    for source, count in zip(sources, (30, 70)):
+        source.publish(count).wait_acked()
+    source = 'stream A = SensorReading.from(a2, topic: "in").to(a, topic: "A")\nstream B = SensorReading.from(b2, topic: "in").to(a, topic: "B")\n'
+    assert api.put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": source}]}).status == 200
+    worker = cluster.workers[0]
+    worker.start()
+    sink.wait_distinct(70, topic="B")
+    sink.wait_distinct(30, topic="A")
+    assert (sink.distinct("A"), sink.distinct("B")) == (30, 70)
+    deploy(A="a")
+    deploy(A="b")
+    worker.process.wait_line("session_left")
+    for end in (sink, *sources):
+        end.close()
+    second.stop()
 
 
 def test_an_update_that_fails_returns_to_the_last_good_version(cluster):

@@ -237,6 +237,10 @@ static void lane_subscribe(struct lane *lane)
 /* The session has expired, or the broker was restarted without it. */
 static void lane_check_session(struct lane *lane, bool has_session)
 {
+    if (lane->may_leave_session && !has_session)
+        log_event(EVENT_SESSION_LEFT, "pipeline=%s connector=%s client_id=%s remedy=%s", log_quote(lane->instance->label), lane->name,
+                  log_quote(lane->client_id), log_quote("to lose nothing, read from both brokers for a while, then from the new one"));
+    lane->may_leave_session = false;
     if (has_session || !lane->has_session) return;
     lane->has_session = false;
     uint64_t times = atomic_fetch_add_explicit(&lane->sessions_lost, 1, memory_order_relaxed) + 1;

@@ -80,7 +80,8 @@ struct lane {                            /* one connection of an instance; sever
     char **former_filters;               /* what the broker's session may still hold of an earlier version, with its $share/ */
     uint32_t former_filters_count;       /* constant too, but for lane_leave */
     uint32_t qos_2_sinks;                /* `.to` operators of QoS 2 that publish here */
-    uint32_t broker;                     /* hash of its address and user; 0: no source */
+    uint32_t address, broker;            /* hashes: of its address; of that and its user. 0: no source */
+    bool may_leave_session;              /* its client id had one at another address, which is perhaps the same broker; until it has connected */
     uint32_t origin;                     /* the broker whose streams get its messages: of a former session perhaps another one */
     bool is_kept;                        /* its broker session keeps what is published while nobody is connected */
     /* any thread */

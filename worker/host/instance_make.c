@@ -238,7 +238,7 @@ static int make_filters(struct making *m)
  * by broker and user (two addresses may lead to one broker), and beside others of these by its filters: a message that waits there for one
  * filter must not come to the streams of another. */
 struct session_key {                     /* hashes; 0: no source */
-    uint32_t broker, filters;
+    uint32_t address, broker, filters;
 };
 static uint32_t hash_of(struct text_builder *text)
 {
@@ -249,12 +249,14 @@ static uint32_t hash_of(struct text_builder *text)
 static struct session_key session_key_of(const struct lane *lane)
 {
     OWNED(mqtt_options) options = { 0 };
-    struct text_builder broker = { 0 }, filters = { 0 };
+    struct text_builder address = { 0 }, broker = { 0 }, filters = { 0 };
     if (lane->filters_count == 0) return (struct session_key){ 0 };
-    if (mqtt_options_read(&options, &lane->params, &broker) == 0)
+    if (mqtt_options_read(&options, &lane->params, &broker) == 0) {
+        text_append_cstr(&address, options.address);
         text_append_format(&broker, "%s %s", options.address, options.username == NULL ? "" : options.username);
+    }
     for (uint32_t i = 0; i < lane->filters_count; i++) text_append_format(&filters, "%s ", lane->filters[i].filter);
-    return (struct session_key){ hash_of(&broker), hash_of(&filters) };
+    return (struct session_key){ hash_of(&address), hash_of(&broker), hash_of(&filters) };
 }
 static void append_session(struct text_builder *id, const struct session_key *keys, uint32_t count, uint32_t index)
 {
@@ -293,6 +295,7 @@ static void make_sessions(const struct making *m)
         if (keys[i].broker != 0) append_session(&id, keys, instance->lanes_count, i);
         else if (!is_given || sources != 0 || i > 0) text_append_format(&id, "-to-%s", lane->name);
         lane->client_id = text_builder_take(&id);
+        lane->address = keys[i].address;
         lane->origin = lane->broker = keys[i].broker;
         lane->is_kept = does_keep(lane);
         lane->has_session = lane->is_kept && m->spec->spec->has_run;
@@ -341,6 +344,7 @@ static struct lane *lane_with_session(struct instance *instance, const struct la
         if (instance->lanes[i].class->is_source && strcmp(instance->lanes[i].client_id, before->client_id) == 0) return &instance->lanes[i];
     struct lane *lane = lane_add(instance, before->class, connector_params_copy(&before->params), text_of(before->name));
     lane->client_id = mem_strdup(before->client_id);
+    lane->address = before->address;
     lane->broker = before->broker;
     lane->is_kept = before->is_kept;
     lane->is_former = true;
@@ -374,23 +378,31 @@ static const struct lane *source_like(const struct instance *instance, uint32_t 
     }
     return named;
 }
-static bool has_filter_of(const struct lane *lane, const struct lane *from)
+static const struct lane *source_of(const struct instance *instance, const struct program_input *input)
 {
-    for (uint32_t i = 0; i < lane->filters_count; i++)
-        for (uint32_t k = 0; k < from->filters_count + from->former_filters_count; k++) {
-            const char *filter = k < from->filters_count ? from->filters[k].filter : from->former_filters[k - from->filters_count];
-            if (topic_filters_meet(without_share(lane->filters[i].filter), without_share(filter))) return true;
-        }
-    return false;
+    return input->kind == PROGRAM_INPUT_FROM ? &instance->lanes[instance->lane_of_connector[input->from.connector]] : NULL;
 }
-/* Whose streams get what waits in the session of `from`: those of the same broker; else of the same connector, which has another address now; else of
- * a connector that the update brings for these topics, and so puts in its place. */
+/* What a stream reads now, by the same input, that read the broker `origin` before; or NULL. */
+static const struct lane *source_in_place(const struct instance *next, const struct instance *before, uint32_t origin)
+{
+    const struct program *old = before->program, *program = next->program;
+    for (const struct program_stream *was = old->streams; was < old->streams + old->streams_count; was++)
+        for (uint32_t i = 0; i < was->inputs_count; i++) {
+            const struct lane *read = source_of(before, &was->inputs[i]);
+            const struct program_stream *stream = read == NULL || read->broker != origin ? NULL : program_stream_find(program, was->name);
+            if (stream != NULL && i < stream->inputs_count && source_of(next, &stream->inputs[i]) != NULL) return source_of(next, &stream->inputs[i]);
+        }
+    return NULL;
+}
+/* Whose streams get what waits in the session of `from`: those of the same broker and user; else of the same connector, which has another address now;
+ * else of the connector that its streams read instead; else of another user of its broker whom the update brings. */
 static uint32_t origin_of(const struct instance *next, const struct instance *before, const struct lane *from)
 {
     const struct lane *owner = source_like(before, from->origin, from->name);
     const struct lane *heir = source_like(next, from->origin, owner == NULL ? from->name : owner->name);
+    if (heir == NULL) heir = source_in_place(next, before, from->origin);
     for (const struct lane *lane = next->lanes, *end = lane + next->lanes_count; heir == NULL && lane < end; lane++)
-        if (has_filter_of(lane, from) && source_like(before, lane->broker, lane->name) == NULL) heir = lane;
+        if (lane->filters_count > 0 && lane->address == from->address && source_like(before, lane->broker, lane->name) == NULL) heir = lane;
     return heir == NULL ? from->origin : heir->broker;
 }
 void instance_inherit(struct instance *next, const struct instance *before, uint64_t sessions_told)
@@ -405,6 +417,7 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
         if (lane->is_former) lane->origin = origin_of(next, before, from);
         bool is_there = from->has_session && from->broker == lane->broker;               /* another broker never had it */
         lane->has_session |= is_there;
+        lane->may_leave_session |= from->may_leave_session || (from->has_session && !is_there);
         if (is_there) inherit_waiting(next, lane, from);
         for (uint32_t i = 0; i < from->filters_count; i++) lane_give_up(lane, from->filters[i].filter);
         for (uint32_t i = 0; i < from->former_filters_count; i++) lane_give_up(lane, from->former_filters[i]);
