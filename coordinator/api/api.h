@@ -6,6 +6,7 @@
 #include "common/base/rng.h"
 #include "common/net/http_server.h"
 #include "common/net/rate_limit.h"
+#include "coordinator/api/compile.h"
 #include "coordinator/api/request.h"
 #include "coordinator/sessions/auth.h"
 #include "coordinator/sessions/backend.h"
@@ -38,6 +39,7 @@ struct api {
     uint64_t streams_stopped;          /* how often all were told to end: traces look here */
     struct reconciliation reconciled;  /* the last one */
     bool has_reconciled;
+    struct compile_cache programs;
     bool is_stranger_said;             /* a coordinator that this group does not know counts this one as a member */
     bool is_stopping;
     uint64_t history_seen;             /* index of the last event that was logged and counted */

@@ -204,7 +204,7 @@ static void propose_put(struct request *req, const struct put *put)
     uint64_t wait_ms;
     uint32_t unplaced = 0;
     if (!api_query_wait(req, &wait_ms)) return;
-    if (compile_group(&compiled, backend_control(req->backend), put->spec, &why) != 0) {
+    if (compile_group(&compiled, &req->api->programs, backend_control(req->backend), put->spec, &why) != 0) {
         api_fail_compile(req, &why);
         return;
     }

@@ -8,11 +8,47 @@
 
 /* ==== circles through the broker ==================================================================================== */
 
+#define CACHE_BYTES_MAX (8u << 20)    /* between two deployments: a thousand usual programs */
+
+void compile_cache_free(struct compile_cache *cache)
+{
+    MAP_EACH(entry, &cache->programs) program_free(entry->value);
+    map_free(&cache->programs);
+    *cache = (struct compile_cache){ 0 };
+}
+
+static uint64_t hash_on(uint64_t hash, struct text text)
+{
+    return bytes_hash(text_hash(hash, text), &text.length, sizeof text.length);
+}
+
+static void cache_use_connectors(struct compile_cache *cache, const struct vpl_options *options)
+{
+    uint64_t hash = BYTES_HASH_SEED;
+    for (const struct vpl_connector *c = options->connectors, *end = c + options->connectors_count; c < end; c++) {
+        hash = hash_on(hash_on(hash, c->name), c->kind);
+        for (uint32_t i = 0; i < c->params_count; i++) hash = hash_on(hash_on(hash, c->params[i].name), c->params[i].value);
+    }
+    if (hash != cache->connectors_hash) compile_cache_free(cache);
+    cache->connectors_hash = hash;
+}
+
+/* NULL: it does not compile. */
+static const struct program *cache_compile(struct compile_cache *cache, struct text source, const struct vpl_options *options)
+{
+    OWNED(diag_list) ignored = { 0 };
+    struct program *program = map_get(&cache->programs, source);
+    if (program != NULL || vpl_compile(&program, source, options, &ignored) != 0) return program;
+    map_put(&cache->programs, source, program);
+    cache->bytes += source.length;
+    for (const struct arena_block *block = program->arena.first; block != NULL; block = block->next) cache->bytes += block->capacity;
+    return program;
+}
+
 struct field_of_view {        /* the programs looked at: those of the group, then others */
     const struct program **programs;
-    struct text *names;       /* "group/pipeline" of the others, in the arena */
+    struct other { const char *group, *pipeline; } *others;
     uint32_t count, own_count;
-    struct arena arena;
 };
 
 static bool uses_one_of(const struct field_of_view *view, const struct text_list *connectors)
@@ -24,20 +60,16 @@ static bool uses_one_of(const struct field_of_view *view, const struct text_list
     return false;
 }
 
-static void add_group(struct field_of_view *view, const struct group *group, const struct vpl_options *options)
+static void add_group(struct field_of_view *view, struct compile_cache *cache, const struct group *group, const struct vpl_options *options)
 {
     for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
         if (view->count == view->own_count + LIMIT_FEEDBACK_PROGRAMS_MAX) return;
         if (!uses_one_of(view, &group->connectors[i])) continue;
         const struct spec_pipeline *pipeline = &group->spec->pipelines.items[i];
-        struct program *program = NULL;
-        OWNED(diag_list) ignored = { 0 };
-        if (vpl_compile(&program, text_of(pipeline->source), options, &ignored) == 0) {
-            OWNED(text_builder) name = { 0 };
-            text_append_format(&name, "%s/%s", group->name, pipeline->name);
-            view->names[view->count - view->own_count] = arena_text(&view->arena, text_builder_view(&name));
-            view->programs[view->count++] = program;
-        }
+        const struct program *program = cache_compile(cache, text_of(pipeline->source), options);
+        if (program == NULL) continue;
+        view->others[view->count - view->own_count] = (struct other){ group->name, pipeline->name };
+        view->programs[view->count++] = program;
     }
 }
 
@@ -45,8 +77,9 @@ static void put_warning(struct json_writer *w, const struct spec *spec, const st
 {
     OWNED(text_builder) message = { 0 };
     text_append_format(&message, "what `%.*s` publishes here comes back to it through ", TEXT_ARGS(found->stream->name));
-    if (found->taker_program < view->own_count) text_append_format(&message, "pipeline %s", spec->pipelines.items[found->taker_program].name);
-    else text_append_format(&message, "pipeline %.*s", TEXT_ARGS(view->names[found->taker_program - view->own_count]));
+    const struct other *other = found->taker_program < view->own_count ? NULL : &view->others[found->taker_program - view->own_count];
+    if (other == NULL) text_append_format(&message, "pipeline %s", spec->pipelines.items[found->taker_program].name);
+    else text_append_format(&message, "pipeline %s/%s", other->group, other->pipeline);
     /* As if all of them were one program. */
     struct diag warning = { .severity = DIAG_WARNING, .code = "W040", .line = found->sink->line, .column = found->sink->column,
                             .message = message.data, .hint = (char[]){ "publish to a topic that none of them takes" } };
@@ -65,24 +98,24 @@ static bool is_told(const struct program *program, const struct feedback *found)
 
 /* Puts a warning for each stream of the group's programs whose outputs come back to it by way of another pipeline. `programs` are those of `spec`,
  * in order. Of other groups it looks at the pipelines that use the same connectors of the cluster, at most LIMIT_FEEDBACK_PROGRAMS_MAX. */
-static void put_feedback(struct json_writer *w, const struct control *control, const struct spec *spec, const struct program *const *programs,
-                         const struct vpl_options *options)
+static void put_feedback(struct json_writer *w, struct compile_cache *cache, const struct control *control, const struct spec *spec,
+                         const struct program *const *programs, const struct vpl_options *options)
 {
     struct feedback found[LIMIT_VPL_DIAGNOSTICS_MAX];
-    struct field_of_view view = { .own_count = spec->pipelines.count, .count = spec->pipelines.count };
+    struct other others[LIMIT_FEEDBACK_PROGRAMS_MAX];
+    struct field_of_view view = { .others = others, .own_count = spec->pipelines.count, .count = spec->pipelines.count };
     view.programs = mem_zalloc_array(view.count + LIMIT_FEEDBACK_PROGRAMS_MAX, sizeof *view.programs);
-    view.names = arena_zalloc(&view.arena, LIMIT_FEEDBACK_PROGRAMS_MAX * sizeof *view.names);
+    cache_use_connectors(cache, options);
     for (uint32_t i = 0; i < view.own_count; i++) view.programs[i] = programs[i];
     MAP_EACH(entry, &control->groups) {
         const struct group *group = entry->value;
-        if (strcmp(group->name, spec->name) != 0) add_group(&view, group, options);
+        if (strcmp(group->name, spec->name) != 0) add_group(&view, cache, group, options);
     }
     uint32_t count = view.count == 1 ? 0 : feedback_find(view.programs, view.own_count, view.count, found, ARRAY_COUNT(found));
     for (uint32_t i = 0; i < count; i++)
         if (!is_told(view.programs[found[i].program], &found[i])) put_warning(w, spec, &view, &found[i]);
-    for (uint32_t i = view.own_count; i < view.count; i++) program_free((struct program *)(uintptr_t)view.programs[i]);
     free((void *)view.programs);
-    arena_free(&view.arena);
+    if (cache->bytes > CACHE_BYTES_MAX) compile_cache_free(cache);
 }
 
 /* ==== what an update forgets ======================================================================================== */
@@ -325,7 +358,7 @@ static int check_dead_letter(const struct control *control, const struct spec *s
     return fail_spec(why, "The dead letter connector '%s' does not exist", spec->dead_letter_connector);
 }
 
-int compile_group(struct compiled *out, const struct control *control, const struct spec *spec, struct compile_failure *why)
+int compile_group(struct compiled *out, struct compile_cache *cache, const struct control *control, const struct spec *spec, struct compile_failure *why)
 {
     *out = (struct compiled){ .pipelines_count = spec->pipelines.count };
     *why = (struct compile_failure){ 0 };
@@ -338,7 +371,7 @@ int compile_group(struct compiled *out, const struct control *control, const str
     int rc = check_dead_letter(control, spec, why);
     json_begin_array(&w);
     for (uint32_t i = 0; rc == 0 && i < spec->pipelines.count; i++) rc = compile_pipeline(out, control, i, spec, &options, &w, why, &programs[i]);
-    if (rc == 0) put_feedback(&w, control, spec, (const struct program *const *)programs, &options);
+    if (rc == 0) put_feedback(&w, cache, control, spec, (const struct program *const *)programs, &options);
     for (uint32_t i = 0; i < spec->pipelines.count; i++) program_free(programs[i]);
     free(programs);
     json_end_array(&w);

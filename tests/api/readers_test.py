@@ -43,6 +43,20 @@ def test_the_search_for_circles_ends(fresh):
     assert [d["pipeline"] for d in api.post("explain", wanted, timeout=60).json["diagnostics"] if d["code"] == "W040"] == ["a", "b"]
 
 
+def test_the_search_for_circles_knows_where_connectors_lead_now(fresh):
+    api = fresh.coordinators[0].api
+    fresh.add_mqtt_connector(url="mqtt://127.0.0.1:9")
+    fresh.add_mqtt_connector("out", url="mqtt://127.0.0.1:8")
+    assert api.put("pipeline-groups/there?wait=0", group(1, 'stream S = B.from(mq, topic: "b").to(out, topic: "a")') | {"name": "there"}).status == 201
+
+    def circles():
+        answer = api.post("explain", group(1, 'stream S = B.from(mq, topic: "a").to(mq, topic: "b")'))
+        return [d["message"].split(" through pipeline ")[1].split("/")[0] for d in answer.json["diagnostics"] if d["code"] == "W040"]
+    assert circles() == []
+    assert api.put("connectors/out?wait=0", {"name": "out", "connector_type": "mqtt", "params": {"url": "mqtt://127.0.0.1:9"}}).status in (200, 202)
+    assert circles() == circles() == ["there"]
+
+
 def test_a_flood_of_reads_lets_others_pass(keyed):
     """Else one turn of the loop takes them all, and only then the request behind them, or a heartbeat."""
     coordinator = keyed.coordinators[0]
