@@ -263,7 +263,8 @@ def test_a_broker_that_refuses_an_output_is_quoted_and_the_output_counted(tmp_pa
 def test_more_inputs_than_can_wait_do_not_hide_the_answers_that_they_wait_for(qos):
     """50 MB stand in front of the broker's first PUBACK. Of QoS 1 none is lost; what is lost of QoS 0 is counted and said."""
     count, payload = 500, json.dumps({"x": "x" * 100_000})
-    with Cluster(coordinators=1, workers=1, coordinator_flags=["--heartbeat-timeout", "600"]) as cluster:
+    patience = ["--ping-misses", "600"]                      # the worker is frozen for as long as they take to publish
+    with Cluster(coordinators=1, workers=1, coordinator_flags=["--heartbeat-timeout", "600", *patience], worker_flags=patience, is_patient=False) as cluster:
         cluster.add_mqtt_connector(inflight="1000", window="2", answer_ms="60000")
         source = f'stream S = E.from(mq, topic: "in", qos: {qos}).emit(n: 1).to(mq, topic: "out", qos: 1)'
         assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": source}]}).json["status"] == "running"

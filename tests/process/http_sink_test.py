@@ -297,7 +297,7 @@ def test_other_streams_go_on_while_a_thousand_inputs_wait_for_a_server(trouble):
         source.wait_acked()
         cold.wait_distinct(999)
         cold.wait_quiet()
-        assert cold.distinct() in (999, 1000)                # by which of the two streams has the first input
+        assert cold.distinct() in (999, 1000)                # the broker's bound, or the sink's if it sends beyond that
         if trouble == "away":
             server = Server(port)
         server.answer = lambda seq, number: 200
