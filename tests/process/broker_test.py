@@ -232,9 +232,9 @@ def test_attempts_get_rarer_and_are_spread():
         pipelines = [{"name": f"p{n}", "source": filter_program("a", "b").replace("mq,", f"mq{n},")} for n in range(2)]
         began = time.monotonic()
         assert cluster.api().post("pipeline-groups?wait=0", {"name": "g", "pipelines": pipelines}).status == 201
-        wait_until(lambda: all(len(p.times) >= 6 for p in ports), what="six attempts each")
+        wait_until(lambda: all(len(p.times) >= 11 for p in ports), what="six attempts each")       # one asks for MQTT 5, and at once for 3.1.1
         for port in ports:                                       # a pause is half to all of 0.1, 0.2, 0.4, 0.8 and 1 s
-            assert port.times[5] - began >= sum(min(0.1 * 2 ** n, 1.0) / 2 for n in range(5)), port.gaps()
+            assert port.times[10] - began >= sum(min(0.1 * 2 ** n, 1.0) / 2 for n in range(5)), port.gaps()
         assert [round(g, 3) for g in ports[0].gaps()] != [round(g, 3) for g in ports[1].gaps()]
         for port in ports:
             port.listener.close()
