@@ -3,6 +3,7 @@ lost or doubled would shift all windows behind it. PERUN_CUTS sets how often the
 import json
 import os
 import pathlib
+from collections import Counter
 
 import pytest
 
@@ -73,8 +74,9 @@ def check_exact(cluster, sums, events):
     assert sums.wait_distinct(len(expected(events.sent))), cluster.events_of("state_lost")
     sums.wait_quiet()
     sums.close()
-    assert sorted(sums.sums) == expected(events.sent)
     assert cluster.events_of("state_lost") == []
+    got, wanted = Counter(sums.sums), Counter(expected(events.sent))
+    assert (sorted((got - wanted).elements())[:10], sorted((wanted - got).elements())[:10]) == ([], []), "the first that are too many, and that are missing"
 
 
 def causes(cluster, count):
