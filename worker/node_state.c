@@ -7,7 +7,7 @@
 #define PIECE_TIMEOUT_MS 5000u
 #define PIECE_BYTES_MIN (64u << 10)          /* but for the last one: who gives byte after byte would be asked without end */
 #define AGAIN_MS 10u                         /* its former owner is just closing */
-#define PATIENCE_MS 10000u                   /* a close takes up to 3 s, writing a large state some more */
+#define PATIENCE_MS 10000u                   /* a close takes up to 6 s, writing a large state some more */
 #define PATIENCE_AWAY_MS 1000u               /* with a worker that cannot be reached: it has ended, as a rule */
 
 struct fetch {

@@ -14,7 +14,8 @@
 #include "worker/mqtt/probe.h"
 
 #define CLOSE_TIMEOUT_MS 2000u
-#define SETTLE_TIMEOUT_MS 1000u          /* for acknowledgements of sinks on other connections */
+#define SETTLE_TIMEOUT_MS 4000u          /* for the standby, and for sinks on other connections: what they have not answered comes out twice */
+#define SETTLE_AWAY_MS 1000u             /* the same where a connection is down, and will hardly answer */
 #define SLOW_MS 1000u                    /* a name server or a broker that does not answer is named after this, not after the time-out */
 #define RETRY_FIRST_MS 100u
 #define RETRY_MAX_MS 5000u
@@ -544,7 +545,8 @@ static void on_settle_timer(uv_timer_t *timer);
 static bool settles(struct instance *instance)
 {
     instance->is_settling = !has_settled(instance);
-    if (instance->is_settling) (void)uv_timer_start(&instance->timer, on_settle_timer, SETTLE_TIMEOUT_MS, 0);
+    uint64_t timeout_ms = instance_is_another_away(instance, NULL) ? SETTLE_AWAY_MS : SETTLE_TIMEOUT_MS;
+    if (instance->is_settling) (void)uv_timer_start(&instance->timer, on_settle_timer, timeout_ms, 0);
     return instance->is_settling;
 }
 static void instance_end(struct instance *instance)

@@ -322,6 +322,7 @@ void instance_release_acks(struct instance *instance);   /* something was settle
 void instance_release_all_acks(struct instance *instance);               /* their outputs are in `owed`, or will be */
 /* Inputs that wait for `refusing` wait for what was published on `letters` until now, too. */
 void lane_acks_wait_for(const struct lane *refusing, const struct lane *letters);
+bool instance_is_another_away(const struct instance *instance, const struct lane *lane);        /* of its connections; lane NULL: any */
 bool instance_has_waiting_acks(const struct instance *instance);
 void lane_forget_acks(struct lane *lane);                /* the connection is gone: its inputs come again */
 

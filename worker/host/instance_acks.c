@@ -15,11 +15,10 @@ static bool has_outputs_elsewhere(const struct lane *lane)
         if (i != lane->index && instance->lanes[i].published_for == instance->cause) return true;
     return false;
 }
-static bool is_another_away(const struct lane *lane)
+bool instance_is_another_away(const struct instance *instance, const struct lane *lane)
 {
-    const struct instance *instance = lane->instance;
     for (uint32_t i = 0; i < instance->lanes_count; i++)
-        if (i != lane->index && !instance->lanes[i].is_former && instance->lanes[i].phase != LANE_READY) return true;
+        if (&instance->lanes[i] != lane && !instance->lanes[i].is_former && instance->lanes[i].phase != LANE_READY) return true;
     return false;
 }
 /* is_again: which outputs the input had is not known any more, so it waits for all that there are. */
@@ -35,7 +34,8 @@ static void lane_keep_ack(struct lane *lane, uint64_t ack, bool is_again)
 }
 void lane_acknowledge(struct lane *lane, uint64_t ack)
 {
-    if (!has_outputs_elsewhere(lane) && (lane->waiting_acks.length == 0 || is_another_away(lane))) lane->class->ack(lane->connection, ack);
+    bool is_its_turn = lane->waiting_acks.length == 0 || instance_is_another_away(lane->instance, lane);
+    if (is_its_turn && !has_outputs_elsewhere(lane)) lane->class->ack(lane->connection, ack);
     else lane_keep_ack(lane, ack, false);
 }
 void lane_acknowledge_again(struct lane *lane, uint64_t ack)
@@ -67,7 +67,7 @@ static void lane_release_acks(struct lane *lane)
 {
     const struct instance *instance = lane->instance;
     size_t length = record_bytes(instance), from = 0, kept = 0;
-    bool is_in_order = !is_another_away(lane);
+    bool is_in_order = !instance_is_another_away(instance, lane);
     for (; from < lane->waiting_acks.length; from += length) {
         const uint8_t *record = lane->waiting_acks.data + from;
         if (is_settled(instance, record)) {

@@ -257,7 +257,7 @@ TEST(an_input_is_not_acknowledged_while_its_sink_cannot_be_opened)
     CHECK_INT(repeated(&scene), 0);
     scene_close(&scene);
 }
-#define SETTLE_MS 1000u                  /* so long a stop waits for the other broker: on a machine that stands still longer, inputs may come again */
+#define SETTLE_MS 4000u                  /* so long a stop waits for the other broker: on a machine that stands still longer, inputs may come again */
 TEST(a_move_waits_for_the_other_broker_and_repeats_nothing)
 {
     struct scene scene;
