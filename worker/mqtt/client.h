@@ -90,6 +90,7 @@ struct mqtt_client {
     bool is_subscribing;                 /* SUBACK is due */
     bool is_unsubscribing;               /* UNSUBACK is due */
     uint8_t refused;                     /* reason of the first filter that SUBACK refuses; 0: none */
+    uint32_t close_ticks;                /* that have passed */
     uint32_t pings;                      /* PINGRESPs that are due */
     uint32_t deaf_pings;                 /* the first of them: sent while nothing was read, only to keep the connection */
     uint64_t doubt_ms;                   /* since when it is in doubt whether the broker is there; 0: it is not */
