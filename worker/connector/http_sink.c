@@ -170,7 +170,8 @@ static void sink_end(struct http_sink *sink, enum connection_end end, const char
 static bool sink_is_full(const struct connection *connection)
 {
     const struct http_sink *sink = container_of(connection, const struct http_sink, base);
-    return sink->outbox.waiting > (sink->is_behind ? LIMIT_INPUTS_PASSED_MAX : FULL_REQUESTS) || sink->outbox.waiting_bytes >= FULL_BYTES;
+    bool has_many = sink->is_behind ? sink->outbox.sent + sink->outbox.waiting > LIMIT_INPUTS_PASSED_MAX : sink->outbox.waiting > FULL_REQUESTS;
+    return has_many || sink->outbox.waiting_bytes >= FULL_BYTES;
 }
 static void sink_tell(struct http_sink *sink)
 {
