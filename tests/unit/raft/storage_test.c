@@ -324,27 +324,27 @@ TEST(a_restart_begins_at_the_last_snapshot)
     cluster_free(&cluster);
 }
 
-static bool has_few_entries(void *node)
+static bool writes_no_snapshot(void *node)
 {
-    struct raft *raft = &((struct node *)node)->log->raft;
-    return raft_last_index(raft) - raft->log.offset <= 64 + 16;
+    return ((struct node *)node)->log->raft.snapshot.pending.term == 0;
 }
 
+/* Each snapshot is awaited: how many commands would come while it is written depends on the machine. */
 TEST(large_commands_do_not_stay_in_memory_until_there_are_thousands)
 {
     static char command[512 << 10];
+    enum { BETWEEN_SNAPSHOTS = 32, TRAILING = 64 };
     struct cluster cluster;
-    struct replog_status status = { 0 };
     cluster_init(&cluster, 1);
     cluster_open_all(&cluster);
     struct node *node = cluster_wait_leader(&cluster);
-    unsigned proposed = 0;
-    for (; status.snapshot_index == 0 && proposed < 4000; proposed++) {
+    struct raft *raft = &node->log->raft;
+    for (unsigned proposed = 1; proposed <= 3 * BETWEEN_SNAPSHOTS; proposed++) {
         INVARIANT(node_propose(node, command, sizeof command, NULL) == 0);
-        replog_status(node->log, &status);
+        CHECK(cluster_wait(&cluster, writes_no_snapshot, node));
+        CHECK((snapshot_index(node) > 0) == (proposed >= BETWEEN_SNAPSHOTS));
     }
-    CHECK(proposed > 31 && proposed < 4000);
-    CHECK(cluster_wait(&cluster, has_few_entries, node));
+    CHECK_INT(raft_last_index(raft) - raft->log.offset, TRAILING);
     cluster_free(&cluster);
 }
 
@@ -582,6 +582,7 @@ TEST(a_leader_without_a_sound_snapshot_goes_on_and_sends_the_next_one)
     struct node *leader = cluster_wait_leader(&cluster), *follower = cluster_follower(&cluster);
     node_close(follower);
     (void)propose_until_snapshots(leader, 100);
+    CHECK(cluster_wait(&cluster, writes_no_snapshot, leader));
     char *name;
     while ((name = older_snapshot(leader)) != NULL) {
         (void)snprintf(inner, sizeof inner, "raft/%s", name);
@@ -591,7 +592,7 @@ TEST(a_leader_without_a_sound_snapshot_goes_on_and_sends_the_next_one)
         free(name);
     }
     CHECK_INT(node_open(follower, NULL), 0);
-    (void)cluster_wait_within(&cluster, has_restored, follower, 500);        /* in vain, unless one was still on its way to the disk */
+    (void)cluster_wait_within(&cluster, has_restored, follower, 500);        /* time for the leader to look for one */
     for (uint64_t i = 0; i < 40; i++) CHECK_INT(node_propose(leader, &i, sizeof i, NULL), 0);
     CHECK(cluster_wait(&cluster, has_restored, follower) && cluster_wait_equal(&cluster));
     CHECK(leader->fatal == NULL && cluster_leader(&cluster) == leader);
@@ -609,6 +610,7 @@ TEST(a_snapshot_without_room_and_an_old_file_that_is_gone_end_nothing)
     char *aside = path_in(node, "raft/new-snap"), *oldest = node_log_file(node);
     CHECK_INT(mkdir(aside, 0700), 0);                /* no snapshot can be written */
     for (unsigned i = 0; i < 60; i++) CHECK_INT(node_propose(node, &i, sizeof i, NULL), 0);
+    CHECK(cluster_wait(&cluster, writes_no_snapshot, node));
     CHECK(node->fatal == NULL && snapshot_index(node) == 0);
     CHECK_INT(rmdir(aside), 0);
     node_close(node);
