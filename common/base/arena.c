@@ -49,6 +49,13 @@ struct text arena_text(struct arena *arena, struct text source)
     return text_slice(arena_strndup(arena, source.data, source.length), source.length);
 }
 
+size_t arena_capacity_bytes(const struct arena *arena)
+{
+    size_t bytes = 0;
+    for (const struct arena_block *block = arena->first; block != NULL; block = block->next) bytes += block->capacity;
+    return bytes;
+}
+
 void arena_reset(struct arena *arena)
 {
     arena->current = arena->first;

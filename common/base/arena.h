@@ -35,6 +35,8 @@ __attribute__((returns_nonnull)) void *arena_zalloc(struct arena *arena, size_t 
 /* A NUL-terminated copy. */
 __attribute__((returns_nonnull)) char *arena_strndup(struct arena *arena, const char *source, size_t length_bytes);
 struct text arena_text(struct arena *arena, struct text source);
+/* Of all its blocks, used or not. */
+size_t arena_capacity_bytes(const struct arena *arena);
 /* Everything allocated becomes invalid; the blocks are kept for reuse. */
 void arena_reset(struct arena *arena);
 struct arena_mark {

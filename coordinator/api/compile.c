@@ -40,8 +40,7 @@ static const struct program *cache_compile(struct compile_cache *cache, struct t
     struct program *program = map_get(&cache->programs, source);
     if (program != NULL || vpl_compile(&program, source, options, &ignored) != 0) return program;
     map_put(&cache->programs, source, program);
-    cache->bytes += source.length;
-    for (const struct arena_block *block = program->arena.first; block != NULL; block = block->next) cache->bytes += block->capacity;
+    cache->bytes += source.length + arena_capacity_bytes(&program->arena);
     return program;
 }
 

@@ -140,6 +140,8 @@ enum connection_close {
     CONNECTION_FORGET_SESSION,           /* the same, and the broker forgets this client */
     CONNECTION_ABANDON,                  /* another owner exists: nothing more is sent */
 };
+/* A close counts its time-out in so many ticks: if this process stands still, that is one of them, not the end. */
+#define CONNECTION_CLOSE_TICKS 8u
 
 struct connection_class {
     const char *type;                    /* connector type */

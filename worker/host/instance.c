@@ -530,9 +530,7 @@ static void lane_end_former(struct lane *lane, enum connection_close how)
 }
 static void instance_say_left(const struct instance *instance)
 {
-    uint64_t dropped = 0;
-    for (uint32_t i = 0; i < instance->lanes_count; i++)
-        dropped += atomic_load_explicit(&instance->lanes[i].stats.messages_dropped, memory_order_relaxed);
+    uint64_t dropped = instance_inputs_dropped(instance);
     if (dropped + instance->outputs_left > 0)
         log_event(EVENT_LEFT_UNDONE, "pipeline=%s inputs=%" PRIu64 " outputs=%" PRIu64, log_quote(instance->label), dropped, instance->outputs_left);
 }

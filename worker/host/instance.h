@@ -330,5 +330,6 @@ void lane_forget_acks(struct lane *lane);                /* the connection is go
 void instance_write_memory(const struct instance *instance, struct bytes_buffer *out);
 MUST_CHECK int instance_read_memory(struct instance *instance, struct bytes in, struct text_builder *forgotten);     /* as pipeline_read_state */
 
+uint64_t instance_inputs_dropped(const struct instance *instance);        /* by all its connections; any thread */
 /* Any thread: numbers of one moment between two batches. */
 void instance_counts(struct instance *instance, struct host_counts *out);

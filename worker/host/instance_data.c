@@ -77,15 +77,19 @@ static uint64_t counts_read(struct shared_counts *shared, uint64_t words[SHARED_
     } while (before != after || (before & 1u) != 0);
     return taken;
 }
+uint64_t instance_inputs_dropped(const struct instance *instance)
+{
+    uint64_t dropped = 0;
+    for (uint32_t i = 0; i < instance->lanes_count; i++) dropped += atomic_load_explicit(&instance->lanes[i].stats.messages_dropped, memory_order_relaxed);
+    return dropped;
+}
 void instance_counts(struct instance *instance, struct host_counts *out)
 {
-    uint64_t words[SHARED_WORDS], dropped = 0, received = 0;
+    uint64_t words[SHARED_WORDS], received = 0;
     uint64_t taken = counts_read(&instance->counts, words);
     memcpy(out, words, sizeof words);
-    for (uint32_t i = 0; i < instance->lanes_count; i++) {
-        dropped += atomic_load_explicit(&instance->lanes[i].stats.messages_dropped, memory_order_relaxed);
-        received += atomic_load_explicit(&instance->lanes[i].stats.messages_received, memory_order_relaxed);
-    }
+    uint64_t dropped = instance_inputs_dropped(instance);
+    for (uint32_t i = 0; i < instance->lanes_count; i++) received += atomic_load_explicit(&instance->lanes[i].stats.messages_received, memory_order_relaxed);
     out->events_in_flight = received > taken + dropped ? received - taken - dropped : 0;
     out->events_failed += dropped;
     out->errors_state += dropped;
@@ -357,8 +361,7 @@ static void limits_say(struct instance *instance)
 }
 static void dropped_say(struct instance *instance)
 {
-    uint64_t dropped = 0;
-    for (uint32_t i = 0; i < instance->lanes_count; i++) dropped += atomic_load_explicit(&instance->lanes[i].stats.messages_dropped, memory_order_relaxed);
+    uint64_t dropped = instance_inputs_dropped(instance);
     if (!must_say(instance, &instance->dropped_said, dropped)) return;
     log_event(EVENT_INPUTS_DROPPED, "pipeline=%s inputs=%" PRIu64 " remedy=%s", log_quote(instance->label), dropped,
               log_quote("publish and subscribe with qos 1, and use client native: then they wait at the broker"));

@@ -15,7 +15,6 @@
 
 #define DOUBT_MS 500u                     /* for a sign of life when others to the same broker fell silent */
 #define CLOSE_MORE_MS 2000u               /* for the second connection of a close */
-#define CLOSE_TICKS 8u                    /* of a close's time-out: if this process stands still, that is one of them, not the end */
 #define EVICTION_STAY_MS 50u              /* nothing tells when the other connection has ended */
 #define EVICTION_LEAVE_MS 500u            /* a broker need not hang up after DISCONNECT */
 #define DRAIN_ASK_MS 100u                 /* between two questions whether the session is empty */
@@ -565,7 +564,7 @@ static void on_timer(uv_timer_t *timer)
     switch (c->phase) {
     case CLIENT_CONNECTING: client_on_connect_time(c); return;
     case CLIENT_EMPTYING: case CLIENT_LEAVING: case CLIENT_FAREWELL:
-        if (uv_timer_get_repeat(timer) == 0 || ++c->close_ticks == CLOSE_TICKS) client_finish(c);
+        if (uv_timer_get_repeat(timer) == 0 || ++c->close_ticks == CONNECTION_CLOSE_TICKS) client_finish(c);
         return;
     case CLIENT_IDLE: case CLIENT_CLOSED: return;
     case CLIENT_UP: client_look(c); return;
@@ -678,7 +677,7 @@ static void client_close(struct connection *connection, enum connection_close ho
     c->phase = CLIENT_EMPTYING;
     client_flush(connection);
     client_wake(c);
-    (void)uv_timer_start(&c->timer, on_timer, timeout_ms / CLOSE_TICKS, timeout_ms / CLOSE_TICKS);
+    (void)uv_timer_start(&c->timer, on_timer, timeout_ms / CONNECTION_CLOSE_TICKS, timeout_ms / CONNECTION_CLOSE_TICKS);
 }
 static void on_timers_closed(uv_handle_t *handle)
 {

@@ -17,8 +17,7 @@
 #define FULL_PUBLICATIONS 1024u
 #define FULL_BYTES (1u << 20)
 #define DRAIN_LOOK_MS 1000u              /* the library tells of no ping: so long without a message, and the session counts as empty */
-#define CLOSE_TICKS 8u                   /* of a close's time-out */
-#define CLOSE_IDLE_TICKS (5u * CLOSE_TICKS)  /* without progress: to the broker the inputs are done with, and what is left is lost */
+#define CLOSE_IDLE_TICKS (5u * CONNECTION_CLOSE_TICKS)  /* without progress: to the broker the inputs are done with, and what is left is lost */
 #define WHY_MS 1000u                     /* for a broker to say what it has against our certificate */
 
 enum paho_phase {
@@ -453,7 +452,7 @@ static void paho_close(struct connection *connection, enum connection_close how,
     bool was_up = paho->phase == PHASE_UP;
     paho->how = how;
     paho->is_farewell_due = true;
-    (void)uv_timer_start(&paho->timer, on_close_tick, timeout_ms / CLOSE_TICKS, timeout_ms / CLOSE_TICKS);
+    (void)uv_timer_start(&paho->timer, on_close_tick, timeout_ms / CONNECTION_CLOSE_TICKS, timeout_ms / CONNECTION_CLOSE_TICKS);
     if (how == CONNECTION_ABANDON || (how == CONNECTION_KEEP_SESSION && !was_up)) {
         paho_finish(paho);
         return;
