@@ -23,7 +23,7 @@ def _wait_while_it_goes_on(changed, is_done, progress, silent_s):
     return True
 
 
-def _client(client_id, clean=True):
+def new_client(client_id, clean=True):
     version = [mqtt.CallbackAPIVersion.VERSION1] if hasattr(mqtt, "CallbackAPIVersion") else []
     client = mqtt.Client(*version, client_id=client_id, clean_session=clean)
     client.reconnect_delay_set(max_delay=1)      # else who was away for long comes back as long after its broker
@@ -44,7 +44,7 @@ class Sink:
         self._subscribed = threading.Event()
         self._topics = topics
         self._qos = qos
-        self.client = _client(client_id, clean)
+        self.client = new_client(client_id, clean)
         self.client.max_inflight_messages_set(65535)
         self.client.on_connect = lambda c, *_: c.subscribe([(t, qos) for t in topics])
         self.client.on_subscribe = lambda *_: self._subscribed.set()
@@ -129,7 +129,7 @@ class Source:
         self._connected = threading.Semaphore(0)
         self._stop = threading.Event()
         self._thread = None
-        self.client = _client(client_id)
+        self.client = new_client(client_id)
         self.client.max_inflight_messages_set(INFLIGHT_MAX)
         self.client.max_queued_messages_set(0)
         self.client.on_connect = lambda *_: self._connected.release()

@@ -10,7 +10,7 @@ import pytest
 
 from tests.harness.broker import Bridge
 from tests.harness.cluster import Cluster
-from tests.harness.load import Sink, Source, _client, compare
+from tests.harness.load import Sink, Source, compare, new_client
 from tests.harness.process import wait_until
 from tests.process.cluster_test import INFLIGHT
 from tests.process.conftest import filter_program
@@ -268,7 +268,7 @@ def test_more_inputs_than_can_wait_do_not_hide_the_answers_that_they_wait_for(qo
         cluster.add_mqtt_connector(inflight="1000", window="2", answer_ms="60000")
         source = f'stream S = E.from(mq, topic: "in", qos: {qos}).emit(n: 1).to(mq, topic: "out", qos: 1)'
         assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": source}]}).json["status"] == "running"
-        worker, arrived, device = cluster.workers[0], [], _client("device")
+        worker, arrived, device = cluster.workers[0], [], new_client("device")
         device.on_message = lambda *_: arrived.append(1)
         device.connect(cluster.broker.host, cluster.broker.port)
         device.subscribe("out", 1)

@@ -3,7 +3,7 @@ import json
 import queue
 
 from tests.harness.cluster import Cluster
-from tests.harness.load import _client
+from tests.harness.load import new_client
 from tests.harness.preload import clock_that_can_go_back
 from tests.harness.process import wait_until
 
@@ -15,7 +15,7 @@ def test_with_the_clock_set_back_events_have_times_that_go_on(tmp_path):
         source = 'stream S = R.from(mq, topic: "in").emit(at: to_int(event_time())).to(mq, topic: "out")'
         answer = cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": source}]})
         assert answer.status == 201 and answer.json["status"] == "running", answer
-        client = _client("watch")
+        client = new_client("watch")
         client.on_message = lambda _client_, _data, message: arrived.put(json.loads(message.payload)["at"])
         client.connect(cluster.broker.host, cluster.broker.port)
         client.subscribe("out", 1)

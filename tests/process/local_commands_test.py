@@ -14,7 +14,7 @@ import xml.etree.ElementTree
 import pytest
 
 from tests.harness.cluster import Broker, binary
-from tests.harness.load import _client
+from tests.harness.load import new_client
 from tests.harness.process import Process, free_port, wait_until
 
 PROGRAM = "stream Hot = E.where(x > 1)\n"
@@ -476,7 +476,7 @@ class Listener:
 
     def __init__(self, broker, topics):
         self.got, ready = [], threading.Event()
-        self.client = _client("listener")
+        self.client = new_client("listener")
         self.client.on_message = lambda _c, _d, message: self.got.append((message.topic, message.payload, message.qos, message.retain))
         self.client.on_subscribe = lambda *_: ready.set()
         self.client.connect("127.0.0.1", broker.port)
@@ -580,7 +580,7 @@ connector File = file(path: "out.ndjson")
 connector Con = console()
 stream Hot = Reading.from(Mq, topic: "in").to(File).to(Con)
 """)
-    client = _client("source")
+    client = new_client("source")
     client.connect("127.0.0.1", broker.port)
     client.loop_start()
     running = Process("run", [binary(), "run", "-f", tmp_path / "p.vpl", "--workdir", tmp_path], tmp_path).start()

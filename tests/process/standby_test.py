@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from tests.harness.cluster import Cluster
-from tests.harness.load import Sink, Source, _client
+from tests.harness.load import Sink, Source, new_client
 from tests.harness.preload import PowerCut
 from tests.harness.process import wait_until
 from tests.process.state_test import LONG, PROGRAM, RATE, Results, as_promised, deploy, differences, finish, once, place, states, wait_elsewhere
@@ -55,7 +55,7 @@ def test_a_standby_takes_over_behind_more_inputs_than_can_wait():
         cluster.add_mqtt_connector(inflight="1000", answer_ms="60000")
         program = 'stream S = E.from(mq, topic: "in").window(1).aggregate(seq: max(seq)).to(mq, topic: "out")'
         assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": program}]}).json["status"] == "running"
-        sink, device = Sink(cluster.broker.port, ["out"]), _client("device")
+        sink, device = Sink(cluster.broker.port, ["out"]), new_client("device")
         device.connect(cluster.broker.host, cluster.broker.port)
         device.loop_start()
         device.publish("in", '{"seq":450}', 1)

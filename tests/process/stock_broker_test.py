@@ -9,7 +9,7 @@ import pytest
 
 from tests.harness.broker import Broker
 from tests.harness.cluster import binary
-from tests.harness.load import _client
+from tests.harness.load import new_client
 from tests.harness.process import PATIENCE_S, Process
 
 PAIRS = 60
@@ -26,7 +26,7 @@ def round_trips(folder, name, setting, client):
     text = f'connector Mq = mqtt(host: "127.0.0.1", port: {broker.port}, client: "{client}", client_id: "{LONG_ID}")\nstream S = E.from(Mq, topic: "in").to(Mq, topic: "out")\n'
     running = Process(f"run-{name}", [binary(), "run", "-c", text], folder).start()
     running.wait_line("state=running")
-    device = _client("device")
+    device = new_client("device")
     device.on_message, device.on_subscribe = lambda *_: arrived.put(time.monotonic()), lambda *_: subscribed.set()
     device.connect(broker.host, broker.port)
     device.socket().setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -25,7 +25,7 @@ class DeadLetters:
     """Counts what arrives on the dead-letter topic, and sends the poison."""
 
     def __init__(self, broker):
-        self.client = harness_load._client("drill-poison")
+        self.client = harness_load.new_client("drill-poison")
         self.letters = []
         self.changed = threading.Condition()
         self.subscribed = threading.Event()

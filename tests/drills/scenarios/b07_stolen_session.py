@@ -20,7 +20,7 @@ def run(drill):
         since = len(broker.lines)
         stolen = rig.fault("stolen session", [0])
         for _ in range(int(STEALING_S / PERIOD_S)):
-            thief = harness_load._client(client_id, clean=False)
+            thief = harness_load.new_client(client_id, clean=False)
             thief.connect(rig.cluster.broker.host, rig.cluster.broker.port)
             thief.loop_start()
             clock.wait(PERIOD_S)
