@@ -31,9 +31,11 @@ function meet(members) {
   Object.assign(state, { members: members.members, term: members.term, quorum: members.quorum, tolerated: members.failures_tolerated, staleSince: members.stale_since || '' });
 }
 const look = async () => meet(await get('/members'));
+const connectors = async () => { state.connectors = (await get('/connectors?limit=1000')).connectors; };
 
+// The first picture has the connectors, too; from then on events say when they change.
 export const refresh = () => guarded(async () => {
-  const [topology, workers] = await Promise.all([get('/topology'), get('/workers?limit=1000'), look()]);
+  const [topology, workers] = await Promise.all([get('/topology'), get('/workers?limit=1000'), look(), state.ready || connectors()]);
   state.workers = workers.workers;
   state.pipelines = topology.groups.flatMap(g => g.pipelines.map(p => {
     const path = `${g.group_name}/${p.name}`;
@@ -98,7 +100,6 @@ const LOSSES = ['session_lost', 'state_lost'];            // nobody can count th
 const soon = work => { let timer = 0; return () => { timer ||= setTimeout(() => { timer = 0; work(); }, 30); }; };
 const stir = soon(refresh);
 
-const connectors = async () => { state.connectors = (await get('/connectors?limit=1000')).connectors; };
 const reconnected = soon(() => guarded(connectors));
 
 // The newest events, and all since the last worker was lost: half of that story would be a wrong one. Returns [events, index of the last].
@@ -138,7 +139,7 @@ export async function start() {
     [state.events, place.since] = await past();
     state.events.unshift(...await deployments(state.events));
     state.losses = (await Promise.all(LOSSES.map(kind => get(`/events?last=100&kind=${kind}`)))).flatMap(answer => answer.events);
-    await connectors();
+    await connectors();                                    // again: what changed in between is in that history, not in the stream
   });
   // A browser keeps six connections per host: a page that nobody sees must not hold one.
   let stream = null;

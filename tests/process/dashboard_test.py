@@ -43,7 +43,7 @@ def test_a_killed_worker_is_a_sentence_and_its_pipelines_travel(cluster, page):
         page.wait_text(f"{victim.id} was lost", ".verdict")
         page.wait_text("elsewhere after", ".verdict")
         wait_until(lambda: not any(is_gone for _, is_gone in page.run(TILES)), 30, "every tile on a living worker")
-        assert page.text(".figures div:nth-child(3)").split()[:2] == ["Lost", "0"]
+        wait_until(lambda: page.text(".figures div:nth-child(3)").split()[:2] == ["Lost", "0"], 60, "the counters, which come after the history")
         page.wait_text("after its last sign of life", "#side")
         cluster.wait_leader().kill()                              # whoever served the page: another coordinator answers it from now on
         page.wait_text("1 coordinator away", "h1")
@@ -176,6 +176,12 @@ def deployed():
     with Cluster(coordinators=1, workers=1) as running:
         deploy_filters(running)
         yield running
+
+
+def test_connectors_are_known_before_the_history_is(deployed, page):
+    page("Network.setBlockedURLs", urls=["*/events?last=*"])
+    page.open(f"{deployed.coordinators[0].url}/ui/#/connectors")
+    assert "mq" in page.wait_text("Brokers and services", "main")
 
 
 def test_a_first_program_can_be_deployed_as_it_stands(deployed, page):
