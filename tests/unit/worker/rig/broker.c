@@ -280,16 +280,17 @@ static bool peer_read_packet(struct peer *peer, uint8_t *first, struct bytes *bo
     *first = peer->input.data[0];
     return true;
 }
-/* Waits for a packet of this type; its byte at `at` must be `expected`. Publications on the way stay unread: use another peer. */
-static bool peer_expect(struct peer *peer, uint8_t type, size_t at, uint8_t limit)
+/* Waits for a packet of this type; its first `length` bytes are copied. Publications on the way stay unread: use another peer. */
+static bool peer_expect(struct peer *peer, uint8_t type, uint8_t *out, size_t length)
 {
     uint8_t first;
     struct bytes body;
     size_t packet_bytes;
     while (peer_read_packet(peer, &first, &body, &packet_bytes, TEST_PATIENCE_MS)) {
-        bool is_it = (first & 0xF0) == type, is_good = is_it && body.length > at && body.data[at] < limit;
+        bool is_it = (first & 0xF0) == type, is_whole = is_it && body.length >= length;
+        if (is_whole) memcpy(out, body.data, length);
         bytes_buffer_consume(&peer->input, packet_bytes);
-        if (is_it) return is_good;
+        if (is_it) return is_whole;
     }
     return false;
 }
@@ -302,7 +303,8 @@ bool peer_connect(struct peer *peer, const struct broker *broker, const char *cl
     append_text(&body, "MQTT");
     bytes_buffer_append(&body, rest, sizeof rest);
     append_text(&body, client_id);
-    bool is_good = peer_send_packet(peer, 0x10, &body) && peer_expect(peer, 0x20, 1, 1);
+    uint8_t connack[2];
+    bool is_good = peer_send_packet(peer, 0x10, &body) && peer_expect(peer, 0x20, connack, sizeof connack) && connack[1] == 0;
     bytes_buffer_free(&body);
     return is_good;
 }
@@ -313,7 +315,8 @@ bool peer_subscribe(struct peer *peer, const char *filter)
     bytes_buffer_append(&body, id, 2);
     append_text(&body, filter);
     bytes_buffer_append(&body, &qos, 1);
-    bool is_good = peer_send_packet(peer, 0x82, &body) && peer_expect(peer, 0x90, 2, 3);
+    uint8_t suback[3];
+    bool is_good = peer_send_packet(peer, 0x82, &body) && peer_expect(peer, 0x90, suback, sizeof suback) && suback[2] <= 2;
     bytes_buffer_free(&body);
     return is_good;
 }
@@ -335,11 +338,16 @@ bool peer_send(struct peer *peer, const char *topic, const char *payload)
 }
 bool peer_publish_bytes(struct peer *peer, const char *topic, struct bytes payload)
 {
-    return peer_send_bytes(peer, topic, payload) && peer_expect(peer, 0x40, 0, 255);
+    uint16_t id = peer->next_id;
+    uint8_t puback[2];
+    if (!peer_send_bytes(peer, topic, payload)) return false;
+    while (peer_expect(peer, 0x40, puback, sizeof puback))
+        if ((puback[0] << 8 | puback[1]) == id) return true;
+    return false;
 }
 bool peer_publish(struct peer *peer, const char *topic, const char *payload)
 {
-    return peer_send(peer, topic, payload) && peer_expect(peer, 0x40, 0, 255);
+    return peer_publish_bytes(peer, topic, bytes_of(payload, strlen(payload)));
 }
 bool peer_receive(struct peer *peer, struct peer_message *out, unsigned timeout_ms)
 {

@@ -42,10 +42,10 @@ struct peer_message {                    /* borrowed until the next call */
 /* False if the broker refuses. */
 bool peer_connect(struct peer *peer, const struct broker *broker, const char *client_id);
 bool peer_subscribe(struct peer *peer, const char *filter);
-/* QoS 1: true when the broker has acknowledged it. */
+/* QoS 1: true when the broker has acknowledged it, and so has all that was sent before. */
 bool peer_publish(struct peer *peer, const char *topic, const char *payload);
 bool peer_publish_bytes(struct peer *peer, const char *topic, struct bytes payload);
-/* Sends without waiting for the acknowledgement; peer_receive and peer_settle read it. */
+/* Sends without waiting for the acknowledgement; peer_receive and peer_publish read it. */
 bool peer_send(struct peer *peer, const char *topic, const char *payload);
 /* The next message within timeout_ms, acknowledged; false if none came. */
 bool peer_receive(struct peer *peer, struct peer_message *out, unsigned timeout_ms);
