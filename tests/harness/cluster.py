@@ -135,6 +135,8 @@ class Cluster:
         for worker in self.workers:
             worker.start()
         self.wait_workers_ready()
+        for worker in self.workers:      # the coordinator knows it before the worker does
+            wait_until(lambda w=worker: w.api.get("/readyz").status == 200, START_TIMEOUT_S, f"/readyz of {worker.id}")
         return self
 
     def stop(self):

@@ -25,6 +25,8 @@ def on_ipv6(cluster):
     for coordinator in cluster.coordinators:
         coordinator.url = coordinator.url.replace("127.0.0.1", "[::1]")
         coordinator.api = Api(coordinator.url, cluster.key)
+    for worker in cluster.workers:
+        worker.api.host = "::1"
     return cluster
 
 
