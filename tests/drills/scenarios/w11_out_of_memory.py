@@ -1,23 +1,28 @@
 """D-W11: one pipeline makes every worker run out of memory: its output goes to a broker that never acknowledges, so that its window of
 large events stays in memory. They come from a broker of their own: one that hands out, and keeps on its disk, so much has no time for others. The kernel kills the worker for it. The others go on elsewhere at once; the guilty one is quarantined
-after three deaths in a row, is not placed any more until it is released, and nobody else is."""
+after three deaths in a row, is not placed any more until it is released, and nobody else is.
+A death counts if the worker has said that it is short of memory. The full run shows that it does so in time; the quick one waits for it (`Valve`)."""
 import os
 import pathlib
 import signal
 import socket
+import subprocess
 import threading
 import time
 
 import paho.mqtt.publish as publish
 
 from tests.drills.rig import HANG_S, Rig
+from tests.harness.broker import Bridge
 from tests.harness.cluster import Broker
 from tests.harness.phases import Skip
 from tests.harness.process import free_port, wait_until
 
 ABOUT = {"id": "D-W11", "title": "Worker out of memory", "n": 5, "quick": 1, "local_only": "needs control groups of its own"}
 LIMIT_BYTES = 96 << 20
+SHORT_BYTES = LIMIT_BYTES // 100 * 80    # from here on a worker says so
 EVENT_BYTES = 1 << 20
+STEP_BYTES = 4 * EVENT_BYTES             # of the valve: far less than from SHORT_BYTES to the limit
 EVENTS = 160                             # of 1 MiB: more than a worker may have
 WINDOW = 200
 DEATHS_MAX = 3
@@ -25,6 +30,7 @@ ROOT_V2 = pathlib.Path("/sys/fs/cgroup")
 ROOT_V1 = ROOT_V2 / "memory"
 PATIENCE = {"answer_ms": "600000"}       # of the guilty one: on a slow machine too its window fills, and its death is the only end
 FLAGS = ["--ping-misses", "100"]         # a process that is short of memory stands still at times; here the kernel ends it
+RARE_HEARTBEATS = ["--heartbeat-interval", "600", "--heartbeat-timeout", "1800"]      # none is due: what a worker says, it says because of its memory
 CONNACK = {4: b"\x20\x02\x00\x00", 5: b"\x20\x03\x00\x00\x00"}
 
 
@@ -57,6 +63,38 @@ class SilentSink:
 
     def close(self):
         self.listener.close()
+
+
+class Valve(Bridge):
+    """Lets the large events through a few at a time, and none while a worker is short of memory and its coordinator does not know it yet."""
+
+    def __init__(self, target, workers):
+        super().__init__(target)
+        self.workers = workers
+        self.back = self._hold
+        self.passed_bytes = 0
+        self.said_by = {}                    # figures -> process id: after a restart the API still has those of the one before
+
+    def _hold(self, data):
+        self.passed_bytes += len(data)
+        if self.passed_bytes >= STEP_BYTES:
+            self.passed_bytes = 0
+            wait_until(self._is_all_read, HANG_S, "the worker to read what was let through")
+            wait_until(lambda: all(map(self._has_said, self.workers)), HANG_S, "the worker to say that it is short of memory")
+        return data
+
+    def _is_all_read(self):
+        """Of the connections of this port, neither end has bytes in the kernel's queues."""
+        said = subprocess.run(["ss", "-Htn", "state", "established", f"sport = :{self.port} or dport = :{self.port}"], check=True, capture_output=True)
+        return all(line.split()[:2] == [b"0", b"0"] for line in said.stdout.splitlines())
+
+    def _has_said(self, worker):
+        process = worker.process
+        if not process.is_alive() or process.rss_bytes() < SHORT_BYTES:
+            return True
+        known = worker.home.api.get(f"workers/{worker.id}").json
+        figures = worker.id, known["memory_used_bytes"], known["events_processed"]
+        return known["memory_used_bytes"] >= SHORT_BYTES and self.said_by.setdefault(figures, process.pid) == process.pid
 
 
 def hierarchy():
@@ -185,12 +223,13 @@ def clean_up(drill, rig):
 
 def run(drill):
     hierarchy()
-    rig = Rig(drill, rate=1000, coordinator_flags=FLAGS, worker_flags=FLAGS)
+    rig = Rig(drill, rate=1000, coordinator_flags=FLAGS + RARE_HEARTBEATS, worker_flags=FLAGS)
     limits, sink, source = Limits(rig.cluster), SilentSink(), Broker(rig.cluster.folder, extra="persistence false\n", name="fat-broker")
+    valve = Valve(source.port, rig.cluster.workers).open()
     try:
         with rig:
             source.start()
-            add_connectors(rig, source, sink)
+            add_connectors(rig, valve if drill.is_quick else source, sink)
             for _ in drill.repeat():
                 rig.pause()
                 one_culprit(drill, rig, limits, source)
@@ -198,6 +237,7 @@ def run(drill):
             rig.settle()
             rig.check_after()
     finally:
+        valve.cut()
         source.stop()
         sink.close()
         limits.close()
