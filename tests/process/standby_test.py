@@ -6,6 +6,7 @@ import threading
 
 import pytest
 
+from tests.harness.broker import Bridge
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source, new_client
 from tests.harness.preload import PowerCut
@@ -70,6 +71,29 @@ def test_a_standby_takes_over_behind_more_inputs_than_can_wait():
         sink.close()
         device.disconnect()
         device.loop_stop()
+
+
+def hang_up_on_the_fence(data):
+    if b"$perun/alone/yes" in data:
+        raise ConnectionResetError
+    return data
+
+
+def test_a_broker_that_never_answers_about_the_fence_is_done_without_one():
+    """Whether it hung up on the topics or was away cannot be told: both remedies are named."""
+    with Cluster(coordinators=1, workers=2) as cluster:
+        bridge = Bridge(cluster.broker.port).open()
+        bridge.forth = hang_up_on_the_fence
+        cluster.add_mqtt_connector(port=str(bridge.port))
+        program = 'stream S = SensorReading.from(mq, topic: "in/0").window(1).aggregate(seq: max(seq)).to(mq, topic: "out")'
+        cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": program}]}).taken()
+        said = wait_until(lambda: [line for w in cluster.workers for line in w.process.lines if " fence_refused " in line], 30, "the fence to be given up")[0]
+        assert "twice the connection ended before the broker answered" in said
+        assert "subscribe to $perun/alone/+" in said and "perun migrate" in said
+        sink = Sink(cluster.broker.port, ["out"])
+        Source(cluster.broker.port, ["in/0"]).publish(5)
+        assert sink.wait_distinct(5) and sink.seen("out") == set(range(5))
+        bridge.cut()
 
 
 def begin_move_past_standby(cluster):

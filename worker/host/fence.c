@@ -10,6 +10,7 @@
 #define MARKS 8u
 #define HANG_UPS_MAX 2u                  /* one may be chance */
 #define TOPIC "$perun/alone/"
+#define GIVE_RIGHT "let the pipeline subscribe to " TOPIC "+ at the broker"
 /* Behind the marks: one that is set and found, and one that is not set and not found. Some brokers find whatever is asked for. */
 static const char *const topics[] = { TOPIC "1", TOPIC "2", TOPIC "3", TOPIC "4", TOPIC "5", TOPIC "6", TOPIC "7", TOPIC "8", TOPIC "yes", TOPIC "no" };
 _Static_assert(ARRAY_COUNT(topics) == MARKS + 2, "the marks and the two for the proof");
@@ -45,10 +46,6 @@ static void refuse(struct instance *instance, const char *cause, const char *rem
     instance->fence.is_clear = false;
     log_event(EVENT_FENCE_REFUSED, "pipeline=%s cause=%s remedy=%s", log_quote(instance->label), log_quote(cause), log_quote(remedy));
 }
-static void refuse_topics(struct instance *instance, const char *cause)
-{
-    refuse(instance, cause, "let the pipeline subscribe to " TOPIC "+ at the broker");
-}
 void fence_clear(struct instance *instance)
 {
     struct lane *lane = lane_of(instance);
@@ -63,7 +60,7 @@ static void on_cleared(struct instance *instance, const char *refusal, uint32_t 
 {
     instance->fence.hang_ups = 0;
     if (refusal != NULL) {
-        refuse_topics(instance, refusal);
+        refuse(instance, refusal, GIVE_RIGHT);
     } else if (found >> MARKS != 1) {
         refuse(instance, "the broker does not tell what a session holds", "three coordinators or more, so that one is there");
     } else {
@@ -92,7 +89,7 @@ void fence_set_unasked(struct instance *instance)
 }
 static void on_set(struct instance *instance, const char *refusal)
 {
-    if (refusal != NULL) refuse_topics(instance, refusal);
+    if (refusal != NULL) refuse(instance, refusal, GIVE_RIGHT);
     else standby_on_fenced(instance);
 }
 
@@ -171,7 +168,9 @@ void fence_on_ended(struct lane *lane)
 {
     struct fence *fence = &lane->instance->fence;
     if (lane != lane_of(lane->instance)) return;
-    if (fence->asked == FENCE_CLEARING && ++fence->hang_ups == HANG_UPS_MAX) refuse_topics(lane->instance, "the broker hangs up on its topics");
+    if (fence->asked == FENCE_CLEARING && ++fence->hang_ups == HANG_UPS_MAX)
+        refuse(lane->instance, "twice the connection ended before the broker answered",
+               GIVE_RIGHT "; if that was only away, perun migrate lets the pipeline try again");
     fence->asked = FENCE_NONE;
     fence->is_clear = false;
 }
