@@ -173,7 +173,9 @@ class Bridge:
     def _pass(self, source, sink, is_forth):
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
-                sink.sendall((self.forth if is_forth else self.back)(data))
+                data = (self.forth if is_forth else self.back)(data)
+                with contextlib.suppress(OSError):       # its last words may be under way: the other direction ends both, behind them
+                    sink.sendall(data)
         for end in (source, sink):
             with contextlib.suppress(OSError):
                 end.shutdown(socket.SHUT_RDWR)
