@@ -301,6 +301,7 @@ static void client_drop_link(struct mqtt_client *c)
     c->is_awaiting = false;
     (void)uv_timer_stop(&c->pace_timer);
     (void)uv_timer_stop(&c->timer);
+    if (c->was_full) client_wake(c);     /* while it is away it takes more than its window */
 }
 void client_finish(struct mqtt_client *c)
 {

@@ -1,4 +1,5 @@
 /* What holds for a pipeline whatever its client, against real brokers: sizes, back-pressure, sinks elsewhere, limits of the broker. */
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -185,6 +186,25 @@ TEST(a_sink_that_comes_back_to_more_than_its_window_lets_the_source_go_on)
     CHECK_INT(rig_counts(&scene.rig, 1000).events_out, 1000);
     broker_restart(&scene.sink);
     CHECK_INT(rig_counts(&scene.rig, 3000).events_out, 3000);
+    scene_close(&scene);
+}
+TEST(a_sink_that_dies_with_a_full_window_lets_the_source_go_on)
+{
+    struct scene scene;
+    rig_client = "native";
+    scene_open(&scene, "");
+    struct rig_start start = start_of(&scene, 1);
+    start.inflight = "1000";
+    start.answer_ms = "60000";
+    CHECK(scene_runs(&scene, start));
+    broker_freeze(&scene.sink, true);
+    CHECK(send_numbers(&scene, 0, 1200));
+    CHECK_INT(rig_counts(&scene.rig, 257).events_out, 257);     /* its window, and one that waits */
+    CHECK(kill(scene.sink.pid, SIGKILL) == 0);
+    broker_stop(&scene.sink);
+    CHECK_INT(rig_counts(&scene.rig, 1000).events_out, 1000);
+    broker_restart(&scene.sink);
+    CHECK_INT(rig_counts(&scene.rig, 1200).events_out, 1200);
     scene_close(&scene);
 }
 /* Inputs of a megabyte wait while no acknowledgement can be read past them: that must not become for ever. */
