@@ -421,6 +421,7 @@ void instance_batch_end(struct instance *instance)
     flush_followers(instance);                           /* before anything leaves */
     instance_flush(instance);
     counts_publish(instance);
+    if (instance->tracer != NULL) trace_flush(instance);
     limits_say(instance);
     late_say(instance);
     dropped_say(instance);

@@ -23,6 +23,8 @@ struct tracer {
     uint64_t free_ns;                    /* the inputs explained so far have used up the time until then */
     struct bytes_buffer state;
     struct explanation explanation;                /* of the event that it has now */
+    struct instance_report **explained;  /* of this batch; owned */
+    size_t explained_count;
 };
 
 static void on_output(void *self, const struct pipeline_output *output) { explanation_add_output(&((struct tracer *)self)->explanation, output); }
@@ -35,6 +37,11 @@ void tracer_free(struct tracer *tracer)
     pipeline_free(tracer->pipeline);
     bytes_buffer_free(&tracer->state);
     explanation_free(&tracer->explanation);
+    for (size_t i = 0; i < tracer->explained_count; i++) {
+        text_builder_free(&tracer->explained[i]->text);
+        free(tracer->explained[i]);
+    }
+    free((void *)tracer->explained);
     free(tracer);
 }
 static void on_start(struct thread_task *task)           /* data thread */
@@ -126,7 +133,14 @@ static void tell(struct tracer *t, struct text topic, struct text payload, uint6
     else put_known(t, result, &w);
     json_end_object(&w);
     report->kind = REPORT_TRACED;
-    instance_report(t->instance, report);
+    t->explained = mem_realloc_array((void *)t->explained, t->explained_count + 1, sizeof *t->explained);
+    t->explained[t->explained_count++] = report;
+}
+void trace_flush(struct instance *instance)
+{
+    struct tracer *t = instance->tracer;
+    for (size_t i = 0; i < t->explained_count; i++) instance_report(instance, t->explained[i]);
+    t->explained_count = 0;
 }
 /* `began_ns`: by the clock of the thread. While others had the processor it took nothing; but a thread that gets little of it has
  * little to spare, so after a large copy it also counts how long the input has waited. */

@@ -13,3 +13,5 @@ MUST_CHECK int tracer_start(struct instance *instance);
 void tracer_free(struct tracer *tracer);                 /* NULL is ignored */
 void trace_message(struct instance *instance, const struct lane *lane, const struct connection_message *message, uint64_t now_ms);
 void trace_event(struct instance *instance, struct text type, struct bytes fields, uint64_t now_ms);
+/* Reports what was explained since the last call. Behind the counts of those inputs: who is shown one finds it counted. */
+void trace_flush(struct instance *instance);
