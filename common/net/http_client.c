@@ -1,5 +1,5 @@
-/* One connection a call: the library's pooling of client connections leaks, and calls between coordinators are few. The end of
- * a call is one function; on_done runs from a task, so it never runs inside a call of the owner. */
+/* One connection a call, unless it is persistent. The end of a call is one function; on_done runs from a task, so it never runs inside
+ * a call of the owner. */
 #include "common/net/http_client.h"
 
 #include "common/base/mem.h"
@@ -7,6 +7,7 @@
 #include "common/base/utf8.h"
 #include "common/net/connection.h"
 #include "common/net/http_head.h"
+#include "common/net/idle_connection.h"
 #include "common/net/tls.h"
 
 #define ANSWER_BYTES_MAX_DEFAULT (64u << 20)
@@ -20,6 +21,7 @@ struct http_client_request {
     struct net_loop *loop;
     struct loop_member member;
     struct connection *connection;       /* NULL once done */
+    char *origin;                        /* scheme and authority; NULL: the connection ends with the call */
     struct http_call call;               /* url, headers and body are not valid: they are in `out` already */
     struct bytes_buffer out;
     struct bytes_buffer in;
@@ -53,7 +55,14 @@ static void report_done(void *arg)
     bytes_buffer_free(&r->in);
     bytes_buffer_free(&r->body);
     free(r->head_copy);
+    free(r->origin);
     free(r);
+}
+
+/* Both ends know where the next request begins. */
+static bool is_reusable(const struct http_client_request *r)
+{
+    return r->origin != NULL && r->head.keep_alive && r->in.length == 0 && connection_unsent_bytes(r->connection) == 0;
 }
 
 static void end(struct http_client_request *r, int error)
@@ -61,7 +70,9 @@ static void end(struct http_client_request *r, int error)
     if (r->state == CLIENT_DONE) return;
     r->state = CLIENT_DONE;
     r->error = error;
-    if (r->connection != NULL) {
+    if (r->connection != NULL && error == 0 && is_reusable(r)) {
+        idle_connection_put(r->connection, r->origin);
+    } else if (r->connection != NULL) {
         connection_abort(r->connection);
         connection_detach(r->connection);
     }
@@ -241,8 +252,9 @@ static void on_loop_stop(struct loop_member *member)
 static void append_request(struct bytes_buffer *out, const struct http_call *call, const struct url *url)
 {
     OWNED(text_builder) head = {0};
-    text_append_format(&head, "%s %s%s HTTP/1.1\r\nhost: %s\r\nconnection: close\r\n", http_method_name(call->method),
-                       url->target[0] == '/' ? "" : "/", url->target, url->authority);
+    text_append_format(&head, "%s %s%s HTTP/1.1\r\nhost: %s\r\n", http_method_name(call->method), url->target[0] == '/' ? "" : "/", url->target,
+                       url->authority);
+    if (!call->is_persistent) text_append_cstr(&head, "connection: close\r\n");
     if (call->content_type != NULL) text_append_format(&head, "content-type: %s\r\n", call->content_type);
     bool has_body = call->body.length > 0 || call->method == HTTP_POST || call->method == HTTP_PUT || call->method == HTTP_PATCH;
     if (has_body) text_append_format(&head, "content-length: %zu\r\n", call->body.length);
@@ -259,6 +271,23 @@ static bool has_line_break(const struct http_call *call)
     for (size_t i = 0; i < call->headers_count; i++)
         if (strpbrk(call->headers[i].value, "\r\n") != NULL) return true;
     return false;
+}
+
+static void connect_to(struct http_client_request *r, const struct url *url)
+{
+    if (r->call.is_persistent) {
+        INVARIANT(r->call.tls == NULL);
+        struct text_builder origin = { 0 };
+        text_append_format(&origin, "%s://%s", url->is_tls ? "https" : "http", url->authority);
+        r->origin = text_builder_take(&origin);
+        r->connection = idle_connection_take(r->loop, r->origin, &client_events, r);
+    }
+    bool is_open = r->connection != NULL;
+    if (!is_open) r->connection = connection_new(r->loop, &client_events, r);
+    connection_set_deadline(r->connection, r->call.timeout_ms);
+    if (url->is_tls && r->call.tls != NULL) r->connection->tls = tls_connect(r->call.tls, url->host);
+    if (is_open) on_open(r);
+    else connection_dial(r->connection, url->host, url->port, url->is_tls);
 }
 
 struct http_client_request *http_client_start(struct net_loop *loop, const struct http_call *call)
@@ -283,10 +312,7 @@ struct http_client_request *http_client_start(struct net_loop *loop, const struc
     r->call.url = NULL;
     r->call.headers = NULL;
     r->call.body = TEXT("");
-    r->connection = connection_new(loop, &client_events, r);
-    connection_set_deadline(r->connection, call->timeout_ms);
-    if (url.is_tls && call->tls != NULL) r->connection->tls = tls_connect(call->tls, url.host);
-    connection_dial(r->connection, url.host, url.port, url.is_tls);
+    connect_to(r, &url);
     return r;
 }
 

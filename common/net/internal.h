@@ -44,6 +44,7 @@ struct net_loop {
     struct list connections;
     struct list timers;
     struct map accepted_by_ip;           /* address -> number of plain HTTP connections */
+    struct map idle_by_origin;           /* of idle_connection.c */
     uint32_t accepted_count;
     uint32_t accepted_max;
     struct loop_task teardown_task;

@@ -92,6 +92,6 @@ struct http_client_request *peer_http_post(const struct backend *backend, const 
     text_append_format(&url, "%s%s", address, path);
     struct http_header headers[] = { { "x-api-key", key }, { "x-perun-peer-key", key }, { "x-perun-forwarded", node } };
     struct http_call call = { .method = HTTP_POST, .url = text_builder_cstr(&url), .headers = headers, .headers_count = ARRAY_COUNT(headers),
-                              .content_type = API_JSON, .body = body, .timeout_ms = timeout_ms, .on_done = done, .arg = arg };
+                              .content_type = API_JSON, .body = body, .is_persistent = true, .timeout_ms = timeout_ms, .on_done = done, .arg = arg };
     return http_client_start(backend->loop, &call);
 }

@@ -139,7 +139,7 @@ struct http_client_request *fixture_start(struct fixture *f, struct answer *answ
     *answer = (struct answer){0};
     struct http_call call = {
         .method = method, .url = url, .headers = &header, .headers_count = 1, .content_type = body.length > 0 ? "text/plain" : NULL,
-        .body = body, .timeout_ms = TEST_PATIENCE_MS / 2, .on_done = on_done, .arg = answer,
+        .body = body, .is_persistent = f->is_persistent, .timeout_ms = TEST_PATIENCE_MS / 2, .on_done = on_done, .arg = answer,
     };
     return http_client_start(f->loop, &call);
 }

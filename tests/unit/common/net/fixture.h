@@ -22,6 +22,7 @@ struct fixture {
     int messages, closes;
     unsigned close_code;
     bool is_held, is_gone, has_message, is_closed;
+    bool is_persistent;                  /* the calls of fixture_start */
 };
 
 struct answer {                          /* what a client call got */
