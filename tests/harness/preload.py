@@ -16,10 +16,9 @@ def _built(name):
     return str(library)
 
 
-def slow_disk(write_ms=0, sync_ms=0):
-    """The environment of coordinators whose writes to the log take `write_ms` each, and every fsync `sync_ms`."""
-    delays = {"SLOW_DISK_MS": write_ms, "SLOW_SYNC_MS": sync_ms}
-    return {"LD_PRELOAD": _built("slow_disk.c"), **{name: str(ms) for name, ms in delays.items() if ms}}
+def slow_disk(sync_ms):
+    """The environment of coordinators in which every fsync takes `sync_ms`."""
+    return {"LD_PRELOAD": _built("slow_disk.c"), "SLOW_SYNC_MS": str(sync_ms)}
 
 
 def failing_call(kind, at):

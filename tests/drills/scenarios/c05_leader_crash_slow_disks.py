@@ -1,4 +1,6 @@
 """D-C05: the leader is killed while the others still write what it sent, on slow disks: nobody else ends, nothing acknowledged is lost."""
+import re
+
 from tests.drills.rig import HANG_S, Rig
 from tests.harness.process import wait_until
 from tests.harness.preload import slow_disk
@@ -24,8 +26,15 @@ def strike(drill, rig):
     rig.wait_whole()
 
 
+def mean_write_ms(coordinator):
+    text = coordinator.api.get("/metrics").body.decode()
+    seconds, count = (float(re.search(rf"^perun_cluster_raft_fsync_duration_seconds_{part}\S* (\S+)$", text, re.M)[1]) for part in ("sum", "count"))
+    return seconds / count * 1000
+
+
 def run(drill):
     with Rig(drill, workers=1, pipelines=1, rate=100, env=slow_disk(WRITE_MS)) as rig:
+        drill.gate("a write to the log, mean", mean_write_ms(rig.cluster.wait_leader()), WRITE_MS, "ms", n=1, is_minimum=True, is_exact=True)
         for _ in drill.repeat():
             rig.pause()
             strike(drill, rig)
