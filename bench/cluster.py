@@ -113,7 +113,7 @@ def probe_health(url, is_over, results):
     with contextlib.suppress(PermissionError):
         os.setpriority(os.PRIO_PROCESS, 0, -15)
     api, values = Api(url), []
-    while not is_over.wait(0.01):
+    while not is_over.wait(0.01) or not values:
         began = time.monotonic()
         assert api.get("/health").status == 200
         values.append((time.monotonic() - began) * 1000)

@@ -167,6 +167,7 @@ def copies(sizes):
             begin = time.monotonic_ns()
             standby.start()
             bench.wait_whole()
+            bench.load.wait_after([0], begin)        # at least one was sent meanwhile
             end, sent = time.monotonic_ns(), bench.load.sent_times
             bench.load.wait_after([0], end)
             pauses.append(max(latencies(bench.load, lambda seq: begin <= sent[seq] < end)) / 1000)

@@ -4,7 +4,7 @@ import random
 import subprocess
 import time
 
-from tests.drills.rig import EVENTS_S, EVENTS_S_QUICK, HANG_S
+from tests.drills.rig import EVENTS_S, EVENTS_S_QUICK, HANG_S, wait_current
 from tests.harness.cluster import binary
 from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
@@ -147,6 +147,7 @@ class Remembering:
         def are_in_sync():
             return all(p["status"].lower() == "running" and (p["standby"] or {}).get("in_sync") for p in self.placements().values())
         self.cluster.wait_leader(HANG_S)
+        wait_current(self.cluster)
         self.cluster.wait_workers_ready(HANG_S)
         wait_until(are_in_sync, HANG_S, "a standby in sync for each pipeline", every=0.02)
 

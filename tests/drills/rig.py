@@ -36,6 +36,23 @@ def numbered_program(topic_in, topic_out):
     return f'stream All = SensorReading.from(mq, topic: "{topic_in}", sequence: "n").where(temperature > 0.0).to(mq, topic: "{topic_out}")\n'
 
 
+def wait_current(cluster, timeout=HANG_S):
+    """What `cluster.api()` says from here on is of the processes that run now: a killed worker is "ready" until its loss is applied there."""
+    for worker in cluster.workers:
+        if worker.process.is_alive():
+            wait_until(lambda w=worker: w.api.get("/readyz").status == 200, timeout, f"/readyz of {worker.id}")
+    wait_until(lambda: cluster.api().get("workers?consistency=strong").taken(), timeout, "the coordinator that is asked to have what the leader has")
+
+
+def when_quiet(wrong):
+    """wrong(): 0 as soon as it is, else what it stays. What follows a moment later everywhere may be under way still, or again."""
+    try:
+        wait_until(lambda: wrong() == 0, QUIET_S, "quiet", every=0.05)
+        return 0
+    except WaitTimeout:
+        return wrong()
+
+
 class Rig:
     """`with Rig(drill) as rig:`; the cluster runs `pipelines` filters under `rate` events a second inside (EVENTS_S)."""
 
@@ -149,6 +166,7 @@ class Rig:
     def wait_whole(self, timeout=HANG_S):
         """One leader, every process up is ready and every pipeline runs."""
         self.cluster.wait_leader(timeout)
+        wait_current(self.cluster, timeout)
         self.cluster.wait_workers_ready(timeout)
         wait_until(self.all_running, timeout, "all pipelines to run", every=0.01)
 
@@ -348,23 +366,12 @@ class Rig:
         """Equal state everywhere, no old migration, no leak of descriptors, conservation of events."""
         drill, cluster = self.drill, self.cluster
         wait_until(lambda: len({c.raft()["commit_index"] for c in cluster.alive()}) == 1, HANG_S, "equal commit indexes")
-        self._wait_quiet(lambda: self._pictures() == 1)
-        drill.gate("different pictures of the cluster", self._pictures() - 1, 0, "", is_exact=True, n=len(cluster.alive()))
+        drill.gate("different pictures of the cluster", when_quiet(lambda: self._pictures() - 1), 0, "", is_exact=True, n=len(cluster.alive()))
         active = cluster.api().get("migrations?active=true&limit=1000").json["migrations"]
         old = [m for m in active if m.get("elapsed_ms", 0) > MIGRATION_S_MAX * 1000]
         drill.gate("migrations older than 10 s", len(old), 0, "", is_exact=True, n=1)
-        self._wait_quiet(lambda: self._unaccounted() == 0)
-        drill.gate("inputs that workers cannot account for", self._unaccounted(), 0, "", is_exact=True, n=len(self.names))
-        self._wait_quiet(lambda: self._fds_grown() == 0)
-        drill.gate("coordinator descriptors leaked", self._fds_grown(), 0, "", is_exact=True, n=len(self.fds_before))
-
-    @staticmethod
-    def _wait_quiet(is_quiet):
-        """What follows a moment later everywhere may be under way still; whether it has come is the gate's question."""
-        try:
-            wait_until(is_quiet, QUIET_S, "quiet", every=0.05)
-        except WaitTimeout:
-            pass
+        drill.gate("inputs that workers cannot account for", when_quiet(self._unaccounted), 0, "", is_exact=True, n=len(self.names))
+        drill.gate("coordinator descriptors leaked", when_quiet(self._fds_grown), 0, "", is_exact=True, n=len(self.fds_before))
 
     def _unaccounted(self):
         return abs(self.metric("perun_pipeline_events_unaccounted"))

@@ -9,7 +9,7 @@ import sys
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2]))
-from tests.harness.containers import ContainerCluster, Traffic, exact_events, wait_until    # noqa: E402
+from tests.harness.containers import ContainerCluster, Traffic, exact_events                # noqa: E402
 from tests.harness.phases import MARKS, Suite                                               # noqa: E402
 
 HOMES = {"worker-1": "coordinator-1", "worker-2": "coordinator-1", "worker-3": "coordinator-2"}
@@ -58,8 +58,7 @@ class Run:
         for node in self.cluster.nodes():
             if not node.is_up and (node.name in HOMES or node.number <= self.size):
                 node.start()
-        for node in self.cluster.up():
-            wait_until(lambda n=node: n.api.get("/readyz", timeout=3.0).status == 200, 30, f"{node.name} to be ready", every=0.02)
+        self.cluster.wait_answering()                      # what is said of a worker may be of the process before
         self.wait_ready()
         self.cluster.wait_sockets({"coordinator-1": 2, "coordinator-2": 1})
 

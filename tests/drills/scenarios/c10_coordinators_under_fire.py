@@ -11,6 +11,7 @@ import time
 
 from tests.drills import history
 from tests.drills.history import Operation
+from tests.drills.rig import when_quiet
 from tests.harness.http import Api
 from tests.harness.process import wait_until
 
@@ -187,7 +188,7 @@ def fire(drill, cluster, wall):
         wait_until(lambda k=key: clients.do(cluster.peer_urls[0], k, "get"), 30, f"a last read of {key.name}")
     wait_until(lambda: len({c.raft()["commit_index"] for c in cluster.coordinators}) == 1, 60, "equal commit indexes")
     judge(drill, clients)
-    drill.gate("different states", len(pictures(cluster)) - 1, 0, "", n=len(cluster.coordinators), is_exact=True)
+    drill.gate("different states", when_quiet(lambda: len(pictures(cluster)) - 1), 0, "", n=len(cluster.coordinators), is_exact=True)
 
 
 def run(drill):

@@ -44,6 +44,7 @@ def kill_one_after_the_other(load):
     """The next owner dies as soon as it has a standby of its own."""
     first, _ = load.pair()
     load.wait_results(kill(load, first))
+    wait_moved(load, first)
     load.wait_in_sync()
     load.results.wait_distinct(load.results.distinct() + RESULTS_BETWEEN)
     second, _ = load.pair()

@@ -13,6 +13,8 @@ def result_of(first, total):
 
 def strike(load):
     victims, lost = load.pair(), len(load.cluster.events_of("state_lost"))
+    for victim in victims:               # else the second may take over, and get a standby of its own, between the two kills
+        victim.process.freeze()
     for victim in victims:
         victim.process.child.kill()
     for victim in victims:

@@ -16,7 +16,7 @@ def state(coordinator):
 def is_refused(coordinator, number):
     """Whether a write that only this coordinator can take is refused: without a leader there is nobody to acknowledge it."""
     body = {"name": f"cut_{number}", "connector_type": "console", "params": {}}
-    return coordinator.api.post("connectors", body, timeout=10.0).status not in (200, 201)
+    return coordinator.api.post("connectors", body).status not in (200, 201)
 
 
 def strike(drill, rig):

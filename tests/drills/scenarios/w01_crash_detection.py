@@ -23,7 +23,7 @@ def run(drill):
             drill.sample("marked_ms", max(0.0, (lost.ns - moment) / 1e6))
             victim.start()
             rig.wait_whole()
-            events_off += len(rig.lines().all("worker_lost", moment)) - 1
+            events_off += len({said.fields["index"] for said in rig.lines().all("worker_lost", moment)}) - 1      # a new leader may say the same entry again
         rig.settle()
         rig.check_after()
     drill.gate_samples("marked_ms", p99=20)
