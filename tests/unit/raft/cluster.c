@@ -230,6 +230,24 @@ struct node *cluster_wait_leader(struct cluster *cluster)
     return cluster_leader(cluster);
 }
 
+static bool is_founded(void *arg)
+{
+    struct cluster *cluster = arg;
+    for (unsigned i = 0; i < cluster->count; i++) {
+        struct replog_status status;
+        replog_status(cluster->nodes[i].log, &status);
+        if (status.voters_count != cluster->count || status.commit_index != status.last_log_index) return false;
+    }
+    return has_leader(cluster);
+}
+
+struct node *cluster_found(struct cluster *cluster)
+{
+    cluster_open_all(cluster);
+    INVARIANT(cluster_wait(cluster, is_founded, cluster));
+    return cluster_leader(cluster);
+}
+
 struct node *cluster_follower(struct cluster *cluster)
 {
     struct node *leader = cluster_leader(cluster);

@@ -67,6 +67,8 @@ bool cluster_wait_within(struct cluster *cluster, bool (*is_true)(void *arg), vo
 void cluster_run_ms(struct cluster *cluster, unsigned ms);
 struct node *cluster_leader(struct cluster *cluster);    /* NULL: none announced */
 struct node *cluster_wait_leader(struct cluster *cluster);
+/* Opens all nodes of a new group and returns its leader when each knows that all vote: one that is slow to found it leads with a mere majority. */
+struct node *cluster_found(struct cluster *cluster);
 /* Any node that is up and does not lead. */
 struct node *cluster_follower(struct cluster *cluster);
 void outcome_done(void *arg, int status, uint64_t index, int result);

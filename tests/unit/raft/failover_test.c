@@ -43,6 +43,13 @@ static bool is_in_contact(void *arg)
     return replog_peers(((struct node *)arg)->log, peers, NODES_MAX) == 2 && peers[0].last_contact_ms < 1000 && peers[1].last_contact_ms < 1000;
 }
 
+static bool peers_have_all(void *arg)
+{
+    const struct node *node = arg;
+    struct replog_peer_status peers[NODES_MAX];
+    return replog_peers(node->log, peers, NODES_MAX) == 2 && peers[0].match_index >= node->last_index && peers[1].match_index >= node->last_index;
+}
+
 static bool has_no_leader(void *arg)
 {
     return cluster_leader(arg) == NULL;
@@ -50,8 +57,7 @@ static bool has_no_leader(void *arg)
 
 static void settle(struct cluster *cluster)
 {
-    cluster_open_all(cluster);
-    (void)cluster_wait_leader(cluster);
+    (void)cluster_found(cluster);
     INVARIANT(cluster_wait(cluster, all_name_one_leader, cluster));
     for (unsigned i = 0; i < cluster->count; i++)
         INVARIANT(cluster_wait(cluster, peers_are_reachable, &cluster->nodes[i]));
@@ -228,6 +234,7 @@ TEST(peers_show_who_is_reachable_and_how_far_they_are)
     struct node *leader = cluster_leader(&cluster), *follower = cluster_follower(&cluster);
     CHECK_INT(node_propose(leader, "x", 1, &outcome), 0);
     CHECK(cluster_wait_equal(&cluster));
+    CHECK(cluster_wait(&cluster, peers_have_all, leader));       /* a follower may apply before its answer is here */
     CHECK(cluster_wait(&cluster, is_in_contact, leader));
     CHECK_INT(replog_peers(leader->log, peers, NODES_MAX), 2);
     CHECK_INT(peers[0].match_index, outcome.index);

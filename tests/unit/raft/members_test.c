@@ -61,8 +61,7 @@ TEST(a_member_that_has_lost_its_disk_comes_back_by_itself)
 {
     struct cluster cluster;
     cluster_init(&cluster, 3);
-    cluster_open_all(&cluster);
-    struct node *leader = cluster_wait_leader(&cluster);
+    struct node *leader = cluster_found(&cluster);
     for (unsigned i = 0; i < 50; i++) CHECK_INT(node_propose(leader, &i, sizeof i, NULL), 0);
     for (unsigned i = 0; i < 3; i++) {                       /* one after the other, the first one too, which would begin a group if it were new */
         node_close(&cluster.nodes[i]);

@@ -61,8 +61,7 @@ TEST(followers_apply_when_the_leader_has_committed_and_do_not_wait_for_the_next_
     cluster_init(&cluster, 3);
     cluster.heartbeat_ms = 400;
     cluster.election_ms = 4000;
-    cluster_open_all(&cluster);
-    struct node *leader = cluster_wait_leader(&cluster);
+    struct node *leader = cluster_found(&cluster);
     CHECK(leader != NULL);
     CHECK_INT(node_propose(leader, "first", 5, NULL), 0);      /* the followers are in step from here */
     CHECK(cluster_wait_equal(&cluster));
@@ -81,8 +80,7 @@ TEST(three_nodes_agree_and_a_follower_refuses_proposals)
     struct cluster cluster;
     struct outcome outcome = { 0 };
     cluster_init(&cluster, 3);
-    cluster_open_all(&cluster);
-    struct node *leader = cluster_wait_leader(&cluster);
+    struct node *leader = cluster_found(&cluster);
     for (unsigned i = 0; i < 50; i++) CHECK_INT(node_propose(leader, &i, sizeof i, NULL), 0);
     CHECK(cluster_wait_equal(&cluster));
     CHECK_INT(leader->commands, 50);
@@ -97,8 +95,7 @@ TEST(all_nodes_restarted_keep_everything)
 {
     struct cluster cluster;
     cluster_init(&cluster, 3);
-    cluster_open_all(&cluster);
-    struct node *leader = cluster_wait_leader(&cluster);
+    struct node *leader = cluster_found(&cluster);
     for (unsigned i = 0; i < 20; i++) CHECK_INT(node_propose(leader, &i, sizeof i, NULL), 0);
     CHECK(cluster_wait_equal(&cluster));
     uint64_t hash = leader->hash;

@@ -205,8 +205,7 @@ TEST(commands_up_to_the_limit_are_replicated_and_survive_and_larger_ones_are_ref
     struct outcome outcome = { 0 };
     cluster_init(&cluster, 3);
     cluster.election_ms = 3000;                      /* three nodes write megabytes on the loop of one thread */
-    cluster_open_all(&cluster);
-    struct node *leader = cluster_wait_leader(&cluster);
+    struct node *leader = cluster_found(&cluster);
     uint8_t *big = mem_zalloc(LIMIT_COMMAND_BYTES_MAX + 1);
     for (size_t i = 0; i < LIMIT_COMMAND_BYTES_MAX; i++) big[i] = (uint8_t)(i * 7 + 1);
     CHECK_INT(replog_propose(leader->log, bytes_of(big, LIMIT_COMMAND_BYTES_MAX + 1), 1000, outcome_done, &outcome), ERR_TOO_BIG);
@@ -249,8 +248,7 @@ TEST(a_follower_that_was_away_catches_up_by_the_log)
 {
     struct cluster cluster;
     cluster_init(&cluster, 3);
-    cluster_open_all(&cluster);
-    struct node *leader = cluster_wait_leader(&cluster), *follower = cluster_follower(&cluster);
+    struct node *leader = cluster_found(&cluster), *follower = cluster_follower(&cluster);
     node_close(follower);
     for (unsigned i = 0; i < 100; i++) CHECK_INT(node_propose(leader, &i, sizeof i, NULL), 0);
     CHECK_INT(node_open(follower, NULL), 0);
@@ -289,8 +287,7 @@ TEST(a_follower_that_was_away_too_long_catches_up_by_a_snapshot)
     struct replog_status status;
     cluster_init(&cluster, 3);
     cluster.snapshot_threshold = 16;
-    cluster_open_all(&cluster);
-    struct node *leader = cluster_wait_leader(&cluster), *follower = cluster_follower(&cluster);
+    struct node *leader = cluster_found(&cluster), *follower = cluster_follower(&cluster);
     uint64_t proposed = 0;
     for (unsigned i = 0; i < 10 && follower->restores == 0; i++) {       /* again if messages from before still held all it had missed */
         node_close(follower);
@@ -543,8 +540,7 @@ TEST(a_bit_that_turns_in_a_closed_file_or_a_snapshot_is_found_and_replaced)
     struct cluster cluster;
     cluster_init(&cluster, 3);
     cluster.check_ms = 50;
-    cluster_open_all(&cluster);
-    struct node *node = cluster_wait_leader(&cluster);
+    struct node *node = cluster_found(&cluster);
     for (unsigned i = 0; i < 100; i++) CHECK_INT(node_propose(node, &i, sizeof i, NULL), 0);
     char *closed = node_log_file(node);
     node_close(node);                                /* what it goes on with is another file */
@@ -578,8 +574,7 @@ TEST(a_leader_without_a_sound_snapshot_goes_on_and_sends_the_next_one)
     char inner[16 + 40];
     cluster_init(&cluster, 3);
     cluster.snapshot_threshold = 16;
-    cluster_open_all(&cluster);
-    struct node *leader = cluster_wait_leader(&cluster), *follower = cluster_follower(&cluster);
+    struct node *leader = cluster_found(&cluster), *follower = cluster_follower(&cluster);
     node_close(follower);
     (void)propose_until_snapshots(leader, 100);
     CHECK(cluster_wait(&cluster, writes_no_snapshot, leader));

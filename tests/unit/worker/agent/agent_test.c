@@ -139,8 +139,12 @@ TEST(a_refused_upgrade_means_rest_with_the_same_work)
     scene->peers[0]->refuses_upgrade = scene->peers[1]->refuses_upgrade = true;
     scene->peers[0]->desired = ONE;
     scene_start(scene);
-    CHECK(peer_wait(scene->peers[0], "POST /api/v1/cluster/workers/register\nPOST /api/v1/cluster/workers/w-7/heartbeat\n"
-                                     "POST /api/v1/cluster/workers/w-7/heartbeat\n"));
+    CHECK(peer_wait(scene->peers[0], "POST /api/v1/cluster/workers/register\n"));
+    for (int i = 0; i < 2; i++) {                        /* between them it may try the upgrade again */
+        CHECK(peer_wait(scene->peers[0], "POST /api/v1/cluster/workers/w-7/heartbeat\n"));
+        CHECK(heard(scene->peers[0], "/register\n") == (i == 0));
+        text_builder_clear(&scene->peers[0]->heard);
+    }
     CHECK(strstr(text_builder_cstr(&scene->pipelines.told), "up\nrun p 1\n") != NULL);
     CHECK_INT(agent_look(scene->pipelines.agent).transport, SESSION_TRANSPORT_REST);
     CHECK(has_metric(scene, "perun_worker_connected{transport=\"rest\"} 1\n"));

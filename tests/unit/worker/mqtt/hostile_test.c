@@ -230,7 +230,7 @@ TEST(more_inputs_than_the_receive_maximum_are_taken_and_counted)
     rig_open(&rig, HOST_LINK_STANDALONE);
     CHECK_INT(start(&rig, &script, 1), 0);
     CHECK(until_taken(&rig, FLOOD));
-    CHECK_INT(rig.state, RUN_RUNNING);
+    CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK_INT(atomic_load(&script.connections), 1);
     struct host_counts counts = rig_counts(&rig, FLOOD);
     CHECK_INT(counts.events_in, FLOOD);
