@@ -153,10 +153,9 @@ def test_superseded_and_deleted_processes_end(tmp_path):
         managed = Managed(tmp_path, boss)
         managed.process.start()
         incarnation = boss.wait("Identify")["incarnation"]
-        if code == 4001:
-            boss.send({"type": "Error", "message": "superseded", "code": "superseded", "incarnation": incarnation + 1})
-        boss.send({"type": "Bye", "code": code, "message": "go"})
-        boss.send_raw(frame(code.to_bytes(2, "big"), opcode=8))
+        said = [{"type": "Error", "message": "superseded", "code": "superseded", "incarnation": incarnation + 1}] if code == 4001 else []
+        said.append({"type": "Bye", "code": code, "message": "go"})
+        boss.send_raw(b"".join(frame(json.dumps(m).encode()) for m in said) + frame(code.to_bytes(2, "big"), opcode=8))      # it hangs up after the first
         ended = managed.process.wait()
         assert exit_code is None or ended == exit_code
         managed.process.stop()

@@ -53,6 +53,13 @@ def trio():
 
 
 @pytest.fixture
+def steady():
+    """A trio whose leader stays until it ends or hands over: a machine that stands still causes no election."""
+    with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=FLAGS + ["--raft-election-ms", "5000"]) as running:
+        yield founded(running)
+
+
+@pytest.fixture
 def keyed(tmp_path):
     """One coordinator with a key of each role."""
     path = tmp_path / "keys.json"

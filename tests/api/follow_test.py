@@ -147,10 +147,11 @@ def test_inputs_that_come_again_do_not_wait_for_a_standby_that_was_told_nothing(
     line.publish(40)                                              # no result, and more than the broker has under way
     api = Api(one.url, prefix="/api/v1/pipelines/")
     wait_until(lambda: api.get(f"{pipeline}/metrics").json["events_processed"] >= 20, 20, "the broker to wait for acknowledgements")
+    since = len(one.boss.received)                                # a slow first connection has made it say so before
     bridge.cut()
     bridge.open()
     two.process.thaw()
-    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, state="starting")
+    one.boss.wait("Report", since=since, pipeline_id=pipeline, epoch=1, state="starting")
     url = f"{two.url}/api/v1/pipelines/{pipeline}/standby?epoch=1&for=2"
     one.assign(pipeline, 1, bridge, standby={"epoch": 2, "url": url})
     line.publish(200)

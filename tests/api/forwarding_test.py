@@ -5,10 +5,8 @@ import time
 import pytest
 
 from conftest import FLAGS, founded, is_error, spec, wait_status
-from tests.harness.cluster import Cluster
+from tests.harness.cluster import LONG_REIGN, Cluster
 from tests.harness.process import wait_until
-
-LONG_REIGN = ["--raft-election-ms", "20000"]             # a leader with it notices only after so long that nobody follows
 
 
 def parts(cluster):
@@ -27,8 +25,8 @@ def write(coordinator, body, **more):
     return wait_until(lambda: (lambda a: a if a.status != 421 else None)(coordinator.api.post("connectors", body, **more)), 30, "a leader")
 
 
-def test_a_write_on_a_follower_is_done_by_the_leader_and_visible_where_it_was_sent(trio, joined):
-    leader, (follower, other) = parts(trio)
+def test_a_write_on_a_follower_is_done_by_the_leader_and_visible_where_it_was_sent(steady, joined):
+    leader, (follower, other) = parts(steady)
     joined(follower, "w-1")
     answer = follower.api.post("pipeline-groups", spec("grp"), headers={"x-request-id": "r-5"})
     assert answer.status == 201 and answer.json["status"] == "running"
@@ -52,8 +50,8 @@ def test_key_and_json_are_checked_before_anything_is_forwarded(trio):
     assert answer.headers["x-perun-node"] == str(follower.id)
 
 
-def test_a_worker_of_a_follower_is_driven_by_it_and_lost_by_it(trio, joined):
-    leader, (follower, other) = parts(trio)
+def test_a_worker_of_a_follower_is_driven_by_it_and_lost_by_it(steady, joined):
+    leader, (follower, other) = parts(steady)
     first, second = joined(follower, "w-1"), None
     assert leader.api.post("pipeline-groups", spec("grp")).json["status"] == "running"
     second = joined(other, "w-2")
@@ -69,8 +67,8 @@ def test_a_worker_of_a_follower_is_driven_by_it_and_lost_by_it(trio, joined):
     leader.process.wait_line("triggering failover")
 
 
-def test_the_death_of_the_leader_is_short_and_its_workers_are_not_lost(trio, joined):
-    leader, (follower, other) = parts(trio)
+def test_the_death_of_the_leader_is_short_and_its_workers_are_not_lost(steady, joined):
+    leader, (follower, other) = parts(steady)
     joined(leader, "w-1", incarnation=5)
     group = leader.api.post("pipeline-groups", spec("grp")).json
     wait_until(lambda: follower.api.get("pipeline-groups/grp").status == 200 and follower.api.get("pipeline-groups/grp").json["status"] == "running")
@@ -86,12 +84,12 @@ def test_the_death_of_the_leader_is_short_and_its_workers_are_not_lost(trio, joi
     assert shown["placements"] == group["placements"]
     assert "worker_lost" not in [e["kind"] for e in follower.api.get("events?limit=1000").json["events"]]
     leader.start()
-    trio.wait_leader()
+    steady.wait_leader()
     wait_until(lambda: leader.api.get("pipeline-groups/grp").json == shown, 5, "the returned one has caught up")
 
 
-def test_workers_of_a_dead_coordinator_that_appear_nowhere_are_lost(trio, joined):
-    _, (follower, other) = parts(trio)
+def test_workers_of_a_dead_coordinator_that_appear_nowhere_are_lost(steady, joined):
+    _, (follower, other) = parts(steady)
     joined(follower, "w-1")
     second = joined(other, "w-2")
     assert other.api.post("pipeline-groups", spec("grp", worker_affinity="w-1")).json["placements"][0]["worker_id"] == "w-1"
@@ -103,8 +101,8 @@ def test_workers_of_a_dead_coordinator_that_appear_nowhere_are_lost(trio, joined
 
 def test_without_a_majority_reads_go_on_and_writes_say_so_in_time(trio):
     leader, (follower, other) = parts(trio)
+    other.kill()                         # first: else the two would elect one of them
     leader.kill()
-    other.kill()
     wait_until(lambda: follower.api.get("/raft/metrics").json["current_leader"] is None, 5, "no leader")
     began = time.monotonic()
     answer = follower.api.post("connectors", {"name": "never", "connector_type": "console"})
@@ -120,11 +118,11 @@ def test_without_a_majority_reads_go_on_and_writes_say_so_in_time(trio):
     assert write(follower, {"name": "soon", "connector_type": "console"}).status == 201
 
 
-def test_leadership_is_handed_over_on_request_and_on_sigterm(trio):
-    leader, (follower, other) = parts(trio)
+def test_leadership_is_handed_over_on_request_and_on_sigterm(steady):
+    leader, (follower, other) = parts(steady)
     answer = other.api.post("leader", {"node_id": follower.id})
     assert answer.status == 200 and answer.json["leader_id"] == follower.id
-    wait_until(lambda: trio.leader() is follower, 5, "the one that was asked for")
+    wait_until(lambda: steady.leader() is follower, 5, "the one that was asked for")
     assert follower.process.terminate() == 0
     assert leader.api.post("connectors", {"name": "quick", "connector_type": "console"}).status == 201
     assert not timeouts(leader)
@@ -148,11 +146,11 @@ def test_all_coordinators_gone_and_back_lose_nothing(trio, joined):
     assert follower.api.get("pipeline-groups/grp").json["placements"] == group["placements"]
 
 
-def test_a_register_on_a_follower_makes_it_the_home(trio):
-    _, (follower, _) = parts(trio)
+def test_a_register_on_a_follower_makes_it_the_home(steady):
+    _, (follower, _) = parts(steady)
     body = {"worker_id": "w-r", "address": "http://127.0.0.1:9", "api_key": "", "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 1}}
     answer = follower.api.post("workers/register", body)
-    assert answer.status == 201 and sorted(answer.json["coordinators"]) == sorted(trio.peer_urls)
+    assert answer.status == 201 and sorted(answer.json["coordinators"]) == sorted(steady.peer_urls)
     assert follower.api.get("workers/w-r").json["coordinator"] == follower.id
 
 
@@ -180,9 +178,8 @@ def test_a_write_under_way_to_a_leader_that_falls_silent_is_answered_when_anothe
 
 def test_a_leader_whose_followers_are_silent_refuses_nothing_on_its_own_word():
     """Another one may lead by now and know better: what is said without an entry in the log waits until the group has confirmed the leader."""
-    group = Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=FLAGS)
+    group = Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=FLAGS + LONG_REIGN)
     leader, *followers = group.coordinators
-    leader.flags += LONG_REIGN
     stored, other = ({"name": "stored", "connector_type": "console", "description": n} for n in "12")
     asked = [("DELETE", "connectors/none", None, 404), ("PUT", "connectors/none", {**stored, "name": "none"}, 404), ("PUT", "connectors/stored", stored, 200),
              ("POST", "connectors", stored, 200), ("POST", "connectors", other, 409), ("POST", "rebalance", None, 200),

@@ -113,14 +113,14 @@ def test_every_listed_write_takes_a_key(fresh, joined):
         wait_until(lambda: api.get("migrations?active=true").json["total"] == 0, 5, "moves over")
 
 
-def test_any_coordinator_in_any_term(trio, joined):
-    leader = trio.wait_leader()
-    followers = [c for c in trio.coordinators if c is not leader]
+def test_any_coordinator_in_any_term(steady, joined):
+    leader = steady.wait_leader()
+    followers = [c for c in steady.coordinators if c is not leader]
     joined(followers[1], "w-1", incarnation=3)
     keyed, group = key(), spec("grp")
     first = followers[0].api.post("pipeline-groups", group, headers=keyed)
     assert first.status == 201 and first.json["status"] == "running"
-    for coordinator in trio.coordinators:
+    for coordinator in steady.coordinators:
         is_replay(coordinator.api.post("pipeline-groups", group, headers=keyed), first)
     leader.kill()
     answer = wait_until(lambda: (lambda a: a if a.status < 421 else None)(followers[0].api.post("pipeline-groups", group, headers=keyed)), 10)
@@ -131,10 +131,10 @@ def test_any_coordinator_in_any_term(trio, joined):
     assert len(leader.api.get("events?kind=group_created&limit=1000").json["events"]) == 1
 
 
-def test_the_leader_dies_between_effect_and_answer(trio, joined):
+def test_the_leader_dies_between_effect_and_answer(steady, joined):
     """The group is stored, but waits for its worker: nobody has been answered. The next leader finds the key and goes on."""
-    leader = trio.wait_leader()
-    follower, home = [c for c in trio.coordinators if c is not leader]
+    leader = steady.wait_leader()
+    follower, home = [c for c in steady.coordinators if c is not leader]
     worker = joined(home, "w-1", auto=False, incarnation=3)
     keyed, group, answers = key(), spec("grp"), []
     caller = threading.Thread(target=lambda: answers.append(follower.api.post("pipeline-groups?wait=8", group, headers=keyed)))
@@ -152,13 +152,13 @@ def test_the_leader_dies_between_effect_and_answer(trio, joined):
     assert len(follower.api.get("events?kind=group_created&limit=1000").json["events"]) == 1
 
 
-def test_leadership_moves_once_however_often_it_is_asked(trio):
-    leader = trio.wait_leader()
-    follower = next(c for c in trio.coordinators if c is not leader)
+def test_leadership_moves_once_however_often_it_is_asked(steady):
+    leader = steady.wait_leader()
+    follower = next(c for c in steady.coordinators if c is not leader)
     keyed = key()
     first = follower.api.post("leader", {}, headers=keyed)
     assert first.status == 200 and first.json["leader_id"] != leader.id
-    for coordinator in trio.coordinators:
+    for coordinator in steady.coordinators:
         answer = coordinator.api.post("leader", {}, headers=keyed)
         assert (answer.status, answer.body) == (200, first.body) and answer.headers["idempotency-replayed"] == "true"
     assert follower.raft()["leader_id"] == first.json["leader_id"]
@@ -173,16 +173,16 @@ def test_keys_survive_a_restart(fresh):
     is_replay(coordinator.api.post("connectors", CONNECTOR, headers=keyed), first)
 
 
-def test_lost_answers_are_asked_for_elsewhere_and_nothing_happens_twice(trio):
+def test_lost_answers_are_asked_for_elsewhere_and_nothing_happens_twice(steady):
     """Clients that never believe the first answer, on changing coordinators, while the leader changes."""
-    trio.wait_leader()
+    steady.wait_leader()
     count, problems, expected = 60, [], {}
 
     def write(number, answers):
         body = {"name": f"n{number}", "connector_type": "console"}
         keyed, deadline = key(f"write-{number}"), time.monotonic() + 25
         while len(answers) < 2 and time.monotonic() < deadline:
-            for coordinator in trio.coordinators:
+            for coordinator in steady.coordinators:
                 answer = coordinator.api.post("connectors", body, headers=keyed)
                 if answer.status < 421:
                     answers.append((answer.status, answer.body))
@@ -196,14 +196,14 @@ def test_lost_answers_are_asked_for_elsewhere_and_nothing_happens_twice(trio):
     for caller in callers:
         caller.start()
     for _ in range(2):
-        before = trio.wait_leader()
+        before = steady.wait_leader()
         before.api.post("leader", {})
         wait_until(lambda: before.raft()["leader_id"] not in (None, before.id), 5, "another leader")
     for caller in callers:
         caller.join()
     assert problems == []
     assert all(len(answers) >= 2 and len(set(answers)) == 1 and answers[0][0] == 201 for answers in expected.values()), expected
-    api = trio.coordinators[0].api
+    api = steady.coordinators[0].api
     assert api.get("connectors?limit=1000&consistency=strong").json["total"] == count       # this one may have answered none of the last writes
     events = api.get("events?kind=connector_created&limit=1000&consistency=strong").json["events"]
     assert sorted(e["subject"]["id"] for e in events) == sorted(f"n{i}" for i in range(count))

@@ -139,7 +139,8 @@ def test_the_worker(busy):
 
 
 def test_counters_never_fall_and_labels_stay_bounded(busy):
-    api = busy.coordinators[0].api
+    api = busy.coordinators[2].api       # it has no worker, so it hears of the one that is left: a series begins with the first such message
+    wait_until(lambda: any(s["route"] == "/internal/v1/telemetry" for s in Scrape(api.get("/metrics")).of("perun_http_requests_total")), 10, "such a message")
 
     def ask(n):
         api.get(f"workers/none-{n}")
@@ -161,9 +162,9 @@ def test_each_write_is_timed_on_the_disk_of_every_voter(trio):
     def seen():
         return [Scrape(c.api.get("/metrics")).series[name + "_count", ()] for c in trio.coordinators]
     trio.wait_leader()
-    before = seen()
-    for n in range(written):
+    for n in range(written):             # one at a time: who is behind gets several in one write
+        before = seen()
         assert trio.coordinators[0].api.post("connectors", {"name": f"timed_{n}", "connector_type": "console"}).status == 201
-    wait_until(lambda: all(after >= start + written for after, start in zip(seen(), before)), 10, "20 more writes on each disk")
+        wait_until(lambda: all(after > start for after, start in zip(seen(), before)), 10, "one more write on each disk")
     shown = Scrape(trio.coordinators[0].api.get("/metrics")).series
     assert 0 < shown[name + "_sum", ()] < 3600

@@ -49,8 +49,8 @@ def test_health_words(fresh, joined):
 
 def test_a_process_that_stood_still_says_so_once(fresh):
     coordinator = fresh.coordinators[0]
-    assert coordinator.api.get("/livez").status == 200
     with socket.create_connection((coordinator.api.host, coordinator.port), timeout=30) as asking:
+        assert coordinator.api.get("/livez").status == 200                 # so it is accepted, and read in the first turn afterwards
         coordinator.process.signal(signal.SIGSTOP)
         try:
             asking.sendall(b"GET /livez HTTP/1.1\r\nhost: c1\r\nconnection: close\r\n\r\n")

@@ -1,5 +1,6 @@
 """Who may not write cannot hold a coordinator up, by a costly program or by many requests."""
-import select
+import http.client
+import re
 import socket
 
 from conftest import is_error, spec
@@ -14,24 +15,42 @@ def group(count, source):
 
 
 def answered_before_an_operator(coordinator, sockets, last_bytes):
+    """It finds all of them waiting, the operator last, and tells him itself how many it has answered."""
+    operator = http.client.HTTPConnection("127.0.0.1", coordinator.port, timeout=60)
+
+    def ask():
+        operator.request("GET", "/api/v1/cluster/prometheus", headers={"x-api-key": "k-op"})
+
+    def answered():
+        return sum(map(int, re.findall(rb"^perun_http_requests_total\{.*\} (\d+)$", operator.getresponse().read(), re.M)))
+    ask()                                # so they are accepted
+    before = answered() + 1
+    coordinator.process.freeze()
     for one in sockets:
         one.sendall(last_bytes)
-    assert coordinator.api.get("summary").status == 200
-    answered = select.select(sockets, [], [], 0)[0]
-    for one in sockets:
+    ask()
+    coordinator.process.thaw()
+    count = answered() - before
+    for one in (operator, *sockets):
         one.close()
-    return len(answered)
+    assert count >= 0
+    return count
+
+
+def in_turn(viewer, path, body):
+    """The longer the copy of the process took for the last one, the later is his turn; if that is too late, he is refused."""
+    return wait_until(lambda: (answer := viewer.post(path, body)).status != 503 and answer, 60, "the viewer's turn")
 
 
 def test_a_viewers_programs_are_compiled_beside_the_loop(keyed):
     operator, viewer = (Api(keyed.coordinators[0].url, key) for key in ("k-op", "k-view"))
     keyed.add_mqtt_connector(url="mqtt://127.0.0.1:9")
     for path, body in ("validate", {"source": "stream ("}), ("validate", {}), ("explain", spec("g")), ("explain", spec("g", source="stream (")):
-        told = [(a.status, {**a.json, "request_id": None, "compares_passwords": None}) for a in (operator.post(path, body), viewer.post(path, body))]
+        told = [(a.status, {**a.json, "request_id": None, "compares_passwords": None}) for a in (operator.post(path, body), in_turn(viewer, path, body))]
         assert told[0] == told[1]
-    stopped = is_error(viewer.post("explain", group(500, WIDE + '.to(mq, topic: "out")' * 60 + "\n")), 422, "invalid_spec")
+    stopped = is_error(in_turn(viewer, "explain", group(500, WIDE + '.to(mq, topic: "out")' * 60 + "\n")), 422, "invalid_spec")
     assert "Compiling was stopped" in stopped["error"]
-    assert wait_until(lambda: viewer.post("validate", {"source": "stream A = B"}).json.get("valid"), 60, "the viewer's next turn")
+    assert in_turn(viewer, "validate", {"source": "stream A = B"}).json["valid"]
 
 
 def test_the_search_for_circles_ends(fresh):
@@ -61,14 +80,10 @@ def test_a_flood_of_reads_lets_others_pass(keyed):
     """Else one turn of the loop takes them all, and only then the request behind them, or a heartbeat."""
     coordinator = keyed.coordinators[0]
     assert coordinator.api.put("pipeline-groups/g?wait=0", group(1000, "stream A = B")).status == 201
-
-    def is_passed(path, key):            # a test that was held up finds them all answered
-        sockets = [socket.create_connection(("127.0.0.1", coordinator.port), 60) for _ in range(200)]
-        assert coordinator.api.get("/livez").status == 200                 # so they are accepted
-        request = f"GET /api/v1/cluster/{path} HTTP/1.1\r\nhost: c\r\naccept-encoding: gzip\r\nx-api-key: {key}\r\n\r\n"
-        return answered_before_an_operator(coordinator, sockets, request.encode()) < len(sockets)
     for path, key in ("pipeline-groups", "k-view"), ("prometheus", ""):
-        assert any(is_passed(path, key) for _ in range(3)), path
+        sockets = [socket.create_connection(("127.0.0.1", coordinator.port), 60) for _ in range(200)]
+        request = f"GET /api/v1/cluster/{path} HTTP/1.1\r\nhost: c\r\naccept-encoding: gzip\r\nx-api-key: {key}\r\n\r\n"
+        assert answered_before_an_operator(coordinator, sockets, request.encode()) < len(sockets), path
     assert Api(coordinator.url, "k-view").get("summary").status == 200
 
 

@@ -1,5 +1,6 @@
 """A worker whose every message a test decides: the control protocol of section 5 of docs/api.md and nothing behind it. By default it
 does what a good worker does: answers pings, reports `running` for what it is assigned and `stopped` for what is revoked."""
+import contextlib
 import http.server
 import json
 import socket
@@ -94,11 +95,13 @@ class ScriptedWorker(ScriptedPeer):
         code = 1006
         try:
             while True:
-                opcode, data = self.socket.recv_data()
-                if opcode == websocket.ABNF.OPCODE_CLOSE:
-                    code = int.from_bytes(data[:2], "big") if len(data) >= 2 else 1005
+                frame = self.socket.recv_frame()         # recv_data() loses a close that it cannot answer
+                if frame.opcode == websocket.ABNF.OPCODE_CLOSE:
+                    code = int.from_bytes(frame.data[:2], "big") if len(frame.data) >= 2 else 1005
+                    self.socket.send_close()
                     break
-                self._take(json.loads(data))
+                with contextlib.suppress(ConnectionError):       # the coordinator has hung up: its last words are still to be read
+                    self._take(json.loads(frame.data))
         except (OSError, websocket.WebSocketException, ValueError):
             pass
         with self._changed:

@@ -27,6 +27,7 @@ def test_a_mass_of_metrics_makes_no_coordinator_look_dead(trio, joined):
     holder, other = [c for c in trio.coordinators if c is not leader]
     workers = [joined(holder, f"w-{n}", max_pipelines=1) for n in range(WORKERS)]
     assert leader.api.post("pipeline-groups", spec("grp", [f"p{n}" for n in range(WORKERS)])).json["status"] == "running"
+    wait_until(lambda: holder.api.get("pipeline-groups/grp").json["status"] == "running", 10, "the holder to know it: it drops counts of what does not run")
     for worker in workers:
         told(worker, 7, health(240))                                                          # nearly 1 MB each
     heard = gossip_heard(leader)
@@ -46,7 +47,7 @@ def test_a_pipeline_counts_once_after_its_worker_was_lost(trio, joined):
         wait_until(lambda c=coordinator: rows(c) == [("px", "w-1", 5)], 10, "the first worker's count")
     first.abort()
     second.wait("Assign")
-    wait_status(trio.api(), "w-1", "unhealthy")
+    wait_status(trio.coordinators[1].api, "w-1", "unhealthy")          # until it knows of the move, it drops what w-2 counts
     told(second, 3)
     for coordinator in trio.coordinators:
         wait_until(lambda c=coordinator: rows(c) == [("px", "w-2", 3)], 10, "the second worker's count alone")

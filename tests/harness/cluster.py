@@ -11,6 +11,7 @@ from .process import ROOT, Process, free_port, wait_until
 
 LAST_LINES = 40
 PATIENT = ["--ping-misses", "50"]        # 5 s of silence
+LONG_REIGN = ["--raft-election-ms", "20000"]     # a leader stays until it ends or hands over, however long the machine stands still
 
 
 def binary():

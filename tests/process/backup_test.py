@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import threading
 
-from tests.harness.cluster import Cluster, binary
+from tests.harness.cluster import LONG_REIGN, Cluster, binary
 from tests.harness.http import Api
 from tests.harness.load import Sink, Source
 from tests.harness.process import ROOT, Process, free_port, wait_until
@@ -53,7 +53,7 @@ def wait_running(cluster, group="filters"):
 
 
 def test_a_new_cluster_goes_on_with_what_the_broker_holds_though_old_workers_still_run():
-    with Cluster(coordinators=3, workers=2) as old:
+    with Cluster(coordinators=3, workers=2, coordinator_flags=LONG_REIGN) as old:
         path, phrase = old.folder / "c.backup", old.folder / "phrase"
         phrase.write_text(PASSPHRASE + "\n")
         pairs = deploy_filters(old)
@@ -112,7 +112,7 @@ def test_workers_that_never_stopped_come_back_to_coordinators_that_were_restored
 
 
 def test_a_backup_has_every_write_that_was_acknowledged_before_it_and_a_whole_beginning_of_the_others():
-    with Cluster(coordinators=3, workers=0, broker=False) as cluster:
+    with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=LONG_REIGN) as cluster:
         is_over, done = threading.Event(), []
 
         def write():

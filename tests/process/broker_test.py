@@ -9,7 +9,7 @@ import time
 import pytest
 
 from tests.harness.broker import Bridge
-from tests.harness.cluster import Cluster
+from tests.harness.cluster import LONG_REIGN, Cluster
 from tests.harness.load import Sink, Source, compare, new_client
 from tests.harness.process import wait_until
 from tests.process.cluster_test import INFLIGHT
@@ -82,7 +82,7 @@ def expected(status, placement_status, error):
 
 
 def test_every_coordinator_says_that_the_broker_is_away_and_that_it_is_back():
-    with Cluster(coordinators=3, workers=2) as cluster:
+    with Cluster(coordinators=3, workers=2, coordinator_flags=LONG_REIGN) as cluster:
         cluster.add_mqtt_connector()
         spec = {"name": "g", "pipelines": [{"name": f"p{n}", "source": filter_program(f"in/{n}", f"out/{n}")} for n in range(4)]}
         assert cluster.api().post("pipeline-groups", spec).json["status"] == "running"
@@ -133,7 +133,7 @@ def test_what_only_the_workers_know_stands_in_files_of_one_folder(tmp_path):
 
 
 def test_a_worker_that_is_cut_from_the_broker_loses_its_pipelines_to_one_that_is_not():
-    cluster = Cluster(coordinators=3, workers=2)
+    cluster = Cluster(coordinators=3, workers=2, coordinator_flags=LONG_REIGN)
     bridge = Bridge(cluster.broker.port).open()
     for worker, port in zip(cluster.workers, (bridge.port, cluster.broker.port)):
         worker.prefix = ["env", f"PERUN_SECRET_URL=mqtt://127.0.0.1:{port}"]

@@ -145,6 +145,7 @@ def test_a_frozen_worker_is_found_by_its_silence(cluster):
     assert cluster.api().get(f"workers/{victim.id}").json["status_reason"] == "pong_timeout"
     victim.process.signal(signal.SIGCONT)
     wait_until(lambda: cluster.worker_states()[victim.id] == "ready", 10, "the thawed worker to be ready")
+    wait_until(lambda: victim.api.get("/api/v1/pipelines").json["pipelines"] == [], 10, "it to let go of the broker's session")
     assert_exact(drive(cluster, pairs, 2000))
 
 

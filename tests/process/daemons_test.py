@@ -231,6 +231,7 @@ def test_a_process_that_is_superseded_exits_with_5():
     """Its successor came while it was out of reach."""
     with Cluster(coordinators=1, workers=1, broker=False, is_patient=False) as cluster:
         first = cluster.workers[0].process
+        first.wait_line("identified via WebSocket")              # both write to one list
         first.freeze()
         said = len(first.lines)
         cluster.workers[0].port = free_port()

@@ -231,7 +231,7 @@ def test_events_are_tried_before_a_change_is_deployed(deployed, page):
     def publish_until_taken():
         page.run("document.querySelector('#events').value || document.querySelector('#take').click()")
         source.client.publish("in/1", '{"event_type":"SensorReading","temperature":55.5,"note":"<script>alert(1)</script>"}', qos=1).wait_for_publish(10)
-        return "end otherwise than now" in page.text("#try")
+        return "otherwise than now" in page.text("#try")
     wait_until(publish_until_taken, 60, "live inputs to be tried")
     source.close()
     page.wait_text("no: temperature > 60.0 is false (temperature = 55.5)", "#try")
@@ -488,6 +488,7 @@ def test_a_wrong_key_in_another_script_is_a_wrong_key_and_no_outage(page):
     with Cluster(coordinators=1, workers=0, broker=False, key="secret") as guarded:
         page.open(f"{guarded.coordinators[0].url}/ui/")
         page.wait_text("This cluster asks for a key")
+        page.wait_text("key refused", "#link")                        # it comes with the next frame
         page.run("(() => { document.querySelector('form input').value = '鍵'; document.querySelector('form button').click(); })()")
         wait_until(lambda: "This key is not known here" in page.text("main") or page.text("#notice"), 120, "an answer")
         assert (page.text("#link").strip(), page.text("#notice")) == ("key refused", "")

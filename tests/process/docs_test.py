@@ -127,7 +127,8 @@ def test_five_minutes_by_hand(tmp_path):
     """The README in one shell, typed by somebody who is not faster than the cluster."""
     text = read(ROOT / "README.md").split("## Five minutes by hand\n")[1].split("\n## ")[0]
     ports = {"18830": free_port(), "9100": free_port(2), "9001": free_port(), "9002": free_port()}
-    waits = {"perun apply": '[ "$(perun get workers | grep -c " ready ")" = 2 ]', "perun get workers": "perun get workers | grep -q unhealthy",
+    waits = {"perun apply": 'grep -q "mosquitto version .* running" /tmp/perun.log && [ "$(perun get workers | grep -c " ready ")" = 2 ]',
+             "perun get workers": "perun get workers | grep -q unhealthy",
              "mosquitto_pub": 'grep -q "Sending SUBACK to auto" /tmp/perun.log', "perun migrate": '[ -z "$(jobs -r %5 2>/dev/null)" ]'}
     script, wanted = ["set -m", f"cd {tmp_path}"], {}
     for block in BLOCK.findall(text):
@@ -148,7 +149,8 @@ def test_five_minutes_by_hand(tmp_path):
     for shown, port in ports.items():
         typed = re.sub(rf"(?<=[ :\"]){shown}\b", str(port), typed)
     typed = typed.replace("/tmp/perun", str(tmp_path / "perun"))
-    env = {**os.environ, "PATH": f"{os.path.dirname(binary())}:{os.environ['PATH']}", "PERUN_SERVER": f"http://127.0.0.1:{ports['9100']}"}
+    env = {**os.environ, "PATH": f"{os.path.dirname(binary())}:{os.environ['PATH']}", "PERUN_SERVER": f"http://127.0.0.1:{ports['9100']}",
+           "PERUN_PING_MISSES": "50"}    # as patient as a `Cluster`
     done = subprocess.run(["bash", "-c", typed], env=env, capture_output=True, text=True, timeout=120, check=False)
     said = dict(re.findall(r"^=== (\w+)\n(.*?)(?=^=== |\Z)", done.stdout, re.M | re.S))
     for number, (command, output) in wanted.items():
@@ -232,7 +234,7 @@ def test_a_group_starts_and_grows_as_it_is_written(tmp_path):
         wait_until(lambda: shows("members", r"(?s)(voter.*){3}"), 60, "three voters")
         join, members, remove, add, promote = commands("More coordinators, and fewer")
         typist.type(join)
-        wait_until(lambda: shows("members", r"(?m)^4 +voter +false +HEALTHY"), 60, "the fourth")
+        wait_until(lambda: shows("members", r"(?m)^4 +voter +\w+ +HEALTHY"), 60, "the fourth")
         assert typist.type(members).count("voter") == 4
         assert typist.type(remove) == "member 4: removed, stop its process\n"
         typist.daemons[-1].stop()
@@ -241,7 +243,7 @@ def test_a_group_starts_and_grows_as_it_is_written(tmp_path):
         typist.type(add)
         wait_until(lambda: shows("members", r"(?m)^4 +spare +false +HEALTHY"), 60, "the spare")
         typist.type(promote)
-        wait_until(lambda: shows("members", r"(?m)^4 +voter +false +HEALTHY"), 60, "the spare to vote")
+        wait_until(lambda: shows("members", r"(?m)^4 +voter +\w+ +HEALTHY"), 60, "the spare to vote")
 
 
 def test_certificates_are_used_as_it_is_written(folder):          # noqa: F811

@@ -26,12 +26,12 @@ def findings(urls, *flags, **more):
     return done.returncode, {f["kind"]: f for f in told["findings"]}, told["not_seen"]
 
 
-def wait_for(urls, *kinds, **more):
+def wait_for(urls, *kinds, flags=(), **more):
     """Until it finds these, whatever else. What each process counts is told each second."""
     last = []
 
     def are_found():
-        last[:] = findings(urls, **more)
+        last[:] = findings(urls, *flags, **more)
         return set(kinds) <= set(last[1])
     try:
         wait_until(are_found, 60, f"{kinds} to be found", every=0.1)
@@ -46,6 +46,7 @@ def test_a_sound_cluster_has_no_findings_and_then_each_loss_is_one():
         nothing = 0, "nothing to mend (coordinators 3, workers 2, pipelines 2)\n"
         wait_until(lambda: (done := doctor(cluster.peer_urls)) and (done.returncode, done.stdout) == nothing, 30, "nothing to be found")
         cluster.workers[1].kill()
+        wait_until(lambda: cluster.worker_states()["w2"] == "unhealthy", 30, "the loss")         # doctor reads the history before the workers
         code, found, _ = wait_for(cluster.peer_urls, "worker_lost", "one_worker")
         assert (code, found["worker_lost"]["subjects"], found["worker_lost"]["alert"]) == (1, ["w2"], "PerunWorkerUnhealthy")
         assert found["worker_lost"]["mend"].endswith("perun delete worker w2") and found["worker_lost"]["cause"] == "connection closed by peer"
@@ -74,7 +75,7 @@ def test_what_is_wrong_with_pipelines_is_said_with_the_command_that_mends_it():
         assert api.post("pipeline-groups?wait=1", spec).status == 201
         homeless = {"name": "h", "pipelines": [{"name": "p", "source": filter_program("a", "b"), "worker_selector": {"zone": "none"}}]}
         assert api.put("pipeline-groups/h?wait=0", homeless).status == 201
-        wait_until(lambda: cluster.placements()["g/hot"][1] == "Running", 30, "the filter to run")
+        wait_until(lambda: all(cluster.placements()[name][1] == "Running" for name in ("g/hot", "g/avg")), 30, "both that read the topic to run")
         events = Source(cluster.broker.port, ["in/0"]).publish(3)
         events.client.publish("in/0", b"no json", qos=1).wait_for_publish(30)
         events.close()
@@ -142,7 +143,7 @@ def test_a_certificate_that_ends_soon_is_found(folder):              # noqa: F81
     process.start()
     process.wait_line("leader_changed")
     url = [f"https://127.0.0.1:{port}"]
-    _, found, _ = findings(url, "--tls-ca-cert", str(folder / "ca.crt"))
+    found = wait_for(url, "certificate_ends", flags=["--tls-ca-cert", str(folder / "ca.crt")])[1]       # it leads before it is listed as a member
     assert found["certificate_ends"]["subjects"] == ["coordinator 1"] and found["certificate_ends"]["alert"] == "PerunCertificateExpires"
     process.stop()
 
@@ -152,7 +153,7 @@ def test_a_disk_without_room_is_found(tmp_path):
     process = Process("c1", [*on_small_disk(data), binary(), "coordinator", "--port", port, "--data-dir", data], tmp_path)
     process.start()
     process.wait_line("leader_changed")
-    assert findings([f"http://127.0.0.1:{port}"])[1]["disk_low"]["subjects"] == ["coordinator 1"]
+    assert wait_for([f"http://127.0.0.1:{port}"], "disk_low")[1]["disk_low"]["subjects"] == ["coordinator 1"]
     with open(f"/proc/{process.pid}/root{data}/filler", "wb") as filler:
         disk = os.statvfs(filler.name)
         filler.write(bytes(disk.f_bavail * disk.f_frsize - 10 * 2**20))

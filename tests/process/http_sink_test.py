@@ -112,10 +112,13 @@ def test_a_server_that_refuses_an_event_costs_that_event_only_and_it_is_counted(
 
 def test_a_server_in_trouble_is_waited_for_and_gets_the_same_event_again():
     trouble = {5: 503, 6: None, 9: 429}
-    server = Server(answer=lambda seq, number: trouble.get(number, 200))
+    published = threading.Event()        # inputs are acknowledged out of order in trouble, and then mosquitto lets new ones overtake those that wait
+    server = Server(answer=lambda seq, number: published.wait() and trouble.get(number, 200))
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, server)
         source = Source(cluster.broker.port, ["in/0"]).publish(60)
+        source.wait_acked()
+        published.set()
         wait_until(lambda: len(server.taken()) == 30, 30, "30 events taken")
         assert server.taken() == hot(source)
         assert f"http://127.0.0.1:{server.port}" in cluster.workers[0].process.wait_line("503 Service Unavailable")

@@ -26,7 +26,7 @@ def test_both_directions_use_it_and_nothing_is_lost(version, inputs):
         answer = api.post("pipeline-groups?wait=8", {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0")}]})
         assert answer.status == 201 and answer.json["status"] == "running", answer
         sink, source = Sink(cluster.broker.port, ["out/0"], qos=2, clean=False), Source(cluster.broker.port, ["in/0"], qos=2)
-        source.publish(ROUND)
+        source.publish(ROUND).wait_acked()
         assert sink.wait_distinct(ROUND // 2)
         sink.wait_quiet()
         result = compare(source, sink, {"in/0": "out/0"})

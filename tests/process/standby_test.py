@@ -155,6 +155,7 @@ def test_what_does_not_come_back_is_waited_for_so_long_and_no_longer(tmp_path):
         deploy(cluster)
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]).publish(13)
         assert results.wait_distinct(2)
+        wait_until(lambda: states(cluster, "has_state")["p"], 30, "the coordinator to know that it remembers something")
         heir, owner = cluster.worker(wait_in_sync(cluster)), cluster.worker(place(cluster)[0])
         heir.kill()
         wait_until(lambda: standby(cluster)["worker_id"] is None, 30, "nobody to follow it")
@@ -261,10 +262,11 @@ def test_a_power_cut_costs_what_the_setting_says(tmp_path, flags, disk, cuts):
         for _ in range(cuts):
             wait_until(lambda: power.has_synced(state), 30, "a part of the journal to be on the disk")
             results.wait_distinct(results.distinct() + RATE // 20)
+            epoch = states(cluster, "epoch")["p"]
             cluster.workers[0].process.kill()
             power.cut(state)
             cluster.workers[0].start()
-            wait_until(lambda: place(cluster)[1] == "Running", 30, "the pipeline to run again")
+            wait_until(lambda: states(cluster, "epoch")["p"] > epoch and place(cluster)[1] == "Running", 30, "the pipeline to run again")
         wanted = finish(source, results)
         lost = [e["why"] for e in cluster.events_of("state_lost")]               # told when it runs again, which is not known at once after a death
         if disk == "sync" or (flags and not disk):

@@ -31,6 +31,7 @@ def test_windows_outlive_their_broker(forgets):
             assert results.wait_distinct(source.sent // 5)
             results.wait_acknowledged()
         publish(105)
+        wait_in_sync(cluster)
         if forgets:
             wait_until(cluster.broker.saved.exists, 30, "the broker to have saved something")
             cluster.broker.process.kill()

@@ -315,11 +315,12 @@ def test_without_a_standby_a_death_loses_the_state_and_says_so_once():
         taken = 'perun_pipeline_events_in_total{group="g",pipeline="p"} 13\n'
         wait_until(lambda: taken in cluster.worker(home).api.get("/metrics").body.decode(), 30, "all inputs to be taken")
         wait_until(lambda: states(cluster, "has_state")["p"], 30, "the coordinators to know that it remembers something")
+        assert results.wait_distinct(2)
         cluster.worker(home).kill()
         cluster.workers[1].start()
         wait_until(lambda: all(where == (cluster.workers[1].id, "Running") for where in cluster.placements().values()), 30, "the failover")
         source.publish(12).close()
-        assert results.wait_distinct(4)
+        wait_until(lambda: max(results.seen("out/fives")) >= 20, 30, "the last window")
         results.wait_quiet()
         results.close()
         fives = results.results["out/fives"]

@@ -130,7 +130,8 @@ def test_it_tells_a_loss_as_one_sentence():
         had = sum(place[0] == "w2" for place in cluster.placements().values())
         cluster.worker("w2").kill()
         how = rf": connection closed by peer; its {had} pipelines ran elsewhere after \d+ ms\n"
-        shown = wait_until(lambda: re.search(rf"\nx w2 lost \d+ s ago{how}", perun(cluster, "top").stdout), 30, "the loss to be told").string
+        wait_until(lambda: re.search(rf"\nx w2 lost \d+ s ago{how}", perun(cluster, "top").stdout), 30, "the loss to be told")
+        shown = perun(cluster, "top").stdout                 # that line is read last: the rest of its picture may be older
         assert re.search(rf"\nJUST NOW\n +\d+ s  w2 was lost{how}", shown) and "Group filters was created" in shown, shown
         assert re.search(r"\nw2 +-  lost \d+ s ago\n", shown), shown
 

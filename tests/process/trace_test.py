@@ -17,7 +17,7 @@ from tests.harness.http import Api
 from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
 from tests.process.cli_test import perun
-from tests.process.conftest import deploy_filters, read_until
+from tests.process.conftest import GRACE, deploy_filters, read_until
 from tests.process.state_test import deploy, place
 
 PROGRAM = """stream Hot = Reading.from(mq, topic: "in/+")
@@ -74,6 +74,15 @@ def publish(source, payloads):
         source.client.publish("in/1", payload, qos=1).wait_for_publish(10)
 
 
+def wait_through(worker, inputs):
+    """Its pipelines together have counted so many, and the broker has their outputs. What is in flight counts as in already."""
+    def sums():
+        text = worker.api.get("/metrics").body.decode()
+        return [sum(map(int, re.findall(rf"^perun_pipeline_{name}\{{.*\}} (\d+)$", text, re.M)))
+                for name in ("events_in_total", "events_in_flight", "mqtt_inflight_messages")]
+    wait_until(lambda: sums() == [inputs, 0, 0], 30, f"{worker.id} to be through with {inputs} inputs")
+
+
 def simulated(folder, program, payloads):
     """What is said of each input."""
     (folder / "p.vpl").write_text('connector mq = mqtt(host: "127.0.0.1")\n' + program)
@@ -115,6 +124,7 @@ def test_it_goes_on_where_the_pipeline_does_and_sums_up():
             assert first[12:] == '  no: celsius > 80 is false (celsius = 70)        in/1  {"celsius":70}'
             assert re.match(r"\S+  out: out/hot +in/1  ", second) and "\u009b" not in second
             assert third[12:] == '  rejected: no JSON at byte 13; sent to dead/in   in/1  {"celsius": x'
+            wait_through(owner, 3)                           # else they come again
             owner.kill()
             assert re.fullmatch(rf"\S+  -- {owner.id} was lost; runs on w\d after \d+ ms --\n", trace.line_with("runs on"))     # before, perhaps, that it waits
             publish(source, ['{"celsius":60}', '{"event_type":"Heartbeat"}', '{}'])
@@ -131,7 +141,7 @@ def test_it_goes_on_where_the_pipeline_does_and_sums_up():
 
 
 def test_it_goes_on_at_another_coordinator():
-    with Cluster(coordinators=3, workers=1) as cluster:
+    with Cluster(coordinators=3, workers=1, coordinator_flags=GRACE) as cluster:
         deploy(cluster, FILTER)
         source = Source(cluster.broker.port, [])
         wait_until(lambda: cluster.coordinators[0].api.get("pipelines/g/p").status == 200, 30, "the first coordinator to know it")
@@ -237,8 +247,7 @@ def test_an_input_counts_once_among_replicas_and_a_result_that_is_stopped_is_not
             trace.lines(3)
             publish(source, ['{"dev":1}', '{"dev":1}'])
             assert "  no: n > 5 is false (n = 2) " in trace.lines(1)[0]
-            taken = re.compile(r'^perun_pipeline_events_in_total\{.*\} 2$', re.M)
-            wait_until(lambda: len(taken.findall(cluster.workers[0].api.get("/metrics").body.decode())) == 3, 30, "each replica to get both")
+            wait_through(cluster.workers[0], 3 * 2)          # each replica gets both
 
             def fates():
                 ids = [cluster.api().get(f"pipelines/g/p%23{n}").json["pipeline_id"] for n in range(3)]
@@ -266,6 +275,7 @@ def test_it_takes_little_of_a_busy_pipeline_and_ends_by_itself():
             out, _ = trace.child.communicate(timeout=60)
             source.stop()
             assert trace.child.returncode == 0 and len([line for line in out.splitlines() if "in/0" in line]) == 25
+        wait_through(cluster.workers[0], source.sent)
         assert perun(cluster, "trace", "g", "p", "--for", "0.1").stdout.count("in/0") == 0           # what somebody else has seen
         source.close()
 
