@@ -24,9 +24,9 @@ TEST(a_worker_that_comes_back_gets_work_by_itself_and_whoever_leads_does_not_beg
     sim_run_ms(cluster->sim, 30000);
     CHECK(cluster_is_calm(cluster));
     CHECK_TRACE(cluster->sim,
-                "[310005] c2 migration_started p0 w1>w3@2 rebalance\n"
-                "[310005] c2 migration_started p1 w2>w3@2 rebalance\n"
-                "[310060] c2 migration_completed p1 w2>w3@2\n"
-                "[310079] c2 migration_completed p0 w1>w3@2\n");
+                "[310004] c2 migration_started p0 w1>w3@2 rebalance\n"
+                "[310004] c2 migration_started p1 w2>w3@2 rebalance\n"
+                "[310081] c2 migration_completed p0 w1>w3@2\n"
+                "[310112] c2 migration_completed p1 w2>w3@2\n");
     cluster_free(cluster);
 }

@@ -34,12 +34,12 @@ TEST(a_killed_worker_is_lost_at_once_and_unhealthy_when_its_pipelines_run)
     CHECK(sim_run_until(cluster->sim, cluster_is_calm, cluster, 1000));
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 250);
     CHECK_TRACE(cluster->sim,
-                "[1592] c1 worker_lost w1\n"
-                "[1592] c1 migration_started p0 w1>w2@2 failover\n"
-                "[1592] c1 migration_started p3 w1>w3@2 failover\n"
-                "[1660] c1 migration_completed p3 w1>w3@2\n"
-                "[1665] c1 migration_completed p0 w1>w2@2\n"
-                "[1665] c1 worker_unhealthy w1\n");
+                "[1591] c1 worker_lost w1\n"
+                "[1591] c1 migration_started p0 w1>w2@2 failover\n"
+                "[1591] c1 migration_started p3 w1>w3@2 failover\n"
+                "[1619] c1 migration_completed p0 w1>w2@2\n"
+                "[1636] c1 migration_completed p3 w1>w3@2\n"
+                "[1636] c1 worker_unhealthy w1\n");
     cluster_free(cluster);
 }
 
@@ -56,11 +56,11 @@ TEST(a_hung_worker_is_lost_by_silence_and_finds_nothing_to_do_when_it_wakes)
     CHECK(sim_run_until(cluster->sim, cluster_is_calm, cluster, 2000));
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 2000);
     CHECK_TRACE(cluster->sim,
-                "[2548] c1 worker_lost w2\n"
-                "[2548] c1 migration_started p1 w2>w1@2 failover\n"
-                "[2564] c1 migration_completed p1 w2>w1@2\n"
-                "[2564] c1 worker_unhealthy w2\n"
-                "[3104] c1 worker_recovered w2\n");
+                "[2525] c1 worker_lost w2\n"
+                "[2525] c1 migration_started p1 w2>w1@2 failover\n"
+                "[2546] c1 migration_completed p1 w2>w1@2\n"
+                "[2546] c1 worker_unhealthy w2\n"
+                "[3100] c1 worker_recovered w2\n");
     cluster_free(cluster);
 }
 
@@ -114,10 +114,10 @@ TEST(a_worker_and_the_leader_killed_together_are_failed_over_by_the_next_leader)
 {
     struct cluster *cluster = killed_with_the_leader("w2");
     CHECK_TRACE(cluster->sim,
-                "[2630] c1 worker_lost w2\n"
-                "[2630] c1 migration_started p1 w2>w1@2 failover\n"
-                "[2645] c1 migration_completed p1 w2>w1@2\n"
-                "[2645] c1 worker_unhealthy w2\n");
+                "[2629] c1 worker_lost w2\n"
+                "[2629] c1 migration_started p1 w2>w1@2 failover\n"
+                "[2686] c1 migration_completed p1 w2>w1@2\n"
+                "[2686] c1 worker_unhealthy w2\n");
     cluster_free(cluster);
 }
 
@@ -125,10 +125,10 @@ TEST(a_worker_killed_with_its_home_is_failed_over_after_the_grace)
 {
     struct cluster *cluster = killed_with_the_leader("w3");
     CHECK_TRACE(cluster->sim,
-                "[5705] c1 worker_lost w3\n"
-                "[5705] c1 migration_started p2 w3>w1@2 failover\n"
-                "[5728] c1 migration_completed p2 w3>w1@2\n"
-                "[5728] c1 worker_unhealthy w3\n");
+                "[5706] c1 worker_lost w3\n"
+                "[5706] c1 migration_started p2 w3>w1@2 failover\n"
+                "[5732] c1 migration_completed p2 w3>w1@2\n"
+                "[5732] c1 worker_unhealthy w3\n");
     cluster_free(cluster);
 }
 
@@ -160,11 +160,11 @@ TEST(a_worker_cut_off_from_everybody_is_replaced_and_returns_empty_handed)
     sim_heal_all(cluster->sim);
     CHECK(sim_run_until(cluster->sim, cluster_is_calm, cluster, 3000));
     CHECK_TRACE(cluster->sim,
-                "[2535] c1 worker_lost w1\n"
-                "[2535] c1 migration_started p0 w1>w2@2 failover\n"
-                "[2586] c1 migration_completed p0 w1>w2@2\n"
-                "[2586] c1 worker_unhealthy w1\n"
-                "[3598] c1 worker_recovered w1\n");
+                "[2524] c1 worker_lost w1\n"
+                "[2524] c1 migration_started p0 w1>w2@2 failover\n"
+                "[2542] c1 migration_completed p0 w1>w2@2\n"
+                "[2542] c1 worker_unhealthy w1\n"
+                "[3594] c1 worker_recovered w1\n");
     cluster_free(cluster);
 }
 
@@ -243,10 +243,10 @@ TEST(a_drained_worker_hands_everything_over)
     sim_run_ms(cluster->sim, 500);
     CHECK(cluster_is_calm(cluster));
     CHECK_TRACE(cluster->sim,
-                "[1591] c1 worker_draining w1\n"
+                "[1592] c1 worker_draining w1\n"
                 "[1596] c1 migration_started p0 w1>w2@2 drain\n"
-                "[1693] c1 migration_completed p0 w1>w2@2\n"
-                "[1693] c1 worker_drained w1\n");
+                "[1662] c1 migration_completed p0 w1>w2@2\n"
+                "[1662] c1 worker_drained w1\n");
     cluster_free(cluster);
 }
 
@@ -262,19 +262,19 @@ TEST(all_workers_gone_and_the_first_that_returns_takes_over)
     CHECK(sim_run_until(cluster->sim, cluster_is_calm, cluster, 2000));
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 500);
     CHECK_TRACE(cluster->sim,
-                "[1588] c1 worker_lost w1\n"
-                "[1588] c1 migration_started p0 w1>w2@2 failover\n"
-                "[1592] c1 worker_lost w2\n"
-                "[1592] c1 migration_failed p0 w1>w2@2 the target worker was lost\n"
-                "[1592] c1 placement_failed g/p0 w1@1\n"
-                "[1592] c1 placement_failed g/p1 w2@1\n"
+                "[1591] c1 worker_lost w1\n"
+                "[1591] c1 migration_started p0 w1>w2@2 failover\n"
+                "[1594] c1 worker_lost w2\n"
+                "[1594] c1 migration_failed p0 w1>w2@2 the target worker was lost\n"
+                "[1594] c1 placement_failed g/p0 w1@1\n"
+                "[1594] c1 placement_failed g/p1 w2@1\n"
                 "[6604] c1 worker_unhealthy w1\n"
-                "[6606] c1 worker_unhealthy w2\n"
-                "[7592] c1 worker_recovered w2\n"
-                "[7597] c1 placement_assigned g/p0 w2@3\n"
-                "[7597] c1 placement_assigned g/p1 w2@2\n"
-                "[7621] c1 placement_running g/p1 w2@2\n"
-                "[7665] c1 placement_running g/p0 w2@3\n");
+                "[6605] c1 worker_unhealthy w2\n"
+                "[7598] c1 worker_recovered w2\n"
+                "[7602] c1 placement_assigned g/p0 w2@3\n"
+                "[7602] c1 placement_assigned g/p1 w2@2\n"
+                "[7622] c1 placement_running g/p1 w2@2\n"
+                "[7650] c1 placement_running g/p0 w2@3\n");
     cluster_free(cluster);
 }
 

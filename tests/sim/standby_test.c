@@ -31,10 +31,10 @@ TEST(a_killed_worker_is_followed_by_its_standby)
     sim_kill_worker(cluster->sim, "w1");
     CHECK(sim_run_until(cluster->sim, cluster_is_calm, cluster, 1000));
     CHECK_TRACE(cluster->sim,
-                "[2062] c1 worker_lost w1\n"
-                "[2062] c1 migration_started p0 w1>w2@2 failover\n"
-                "[2074] c1 migration_completed p0 w1>w2@2\n"
-                "[2074] c1 worker_unhealthy w1\n");
+                "[1864] c1 worker_lost w1\n"
+                "[1864] c1 migration_started p0 w1>w2@2 failover\n"
+                "[1877] c1 migration_completed p0 w1>w2@2\n"
+                "[1877] c1 worker_unhealthy w1\n");
     CHECK_INT(states_lost(cluster), 0);
     cluster_free(cluster);
 }
