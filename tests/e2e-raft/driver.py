@@ -133,6 +133,7 @@ def build(run):
         assert len(started) == 8, [c.service for c in started]
         cluster.wait_answering()
         note.figure("from compose up to ready", (time.time() - int(os.environ["BEGAN_MS"]) / 1000) * 1000)
+        wait_until(lambda: all(cluster.raft(c)["state"] != "Learner" for c in cluster.up()), 30, "all to vote")      # they are taken in one after the other
         leader = cluster.wait_leader()
         states = sorted(cluster.raft(c)["state"] for c in cluster.up())
         note.equal("states", states, ["Follower", "Follower", "Leader"])
