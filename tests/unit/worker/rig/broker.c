@@ -13,6 +13,7 @@
 #include <sys/pidfd.h>
 #include <sys/prctl.h>
 #include <sys/socket.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -205,7 +206,7 @@ void broker_stop(struct broker *broker)
     struct pollfd poller = { .fd = pidfd_open(broker->pid, 0), .events = POLLIN };
     INVARIANT(poller.fd >= 0 && kill(broker->pid, SIGTERM) == 0);
     if (poll(&poller, 1, TEST_PATIENCE_MS) != 1) broker_give_up(broker, "for its end after SIGTERM", -1);
-    (void)close(poller.fd);
+    (void)syscall(SYS_close, poller.fd);     /* ThreadSanitizer saw neither pidfd_open nor how libuv closed the last one of this number */
     (void)waitpid(broker->pid, NULL, 0);
     broker->pid = 0;
 }
