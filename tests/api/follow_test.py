@@ -486,3 +486,17 @@ def test_a_full_disk_stops_nothing_and_is_told(world, tmp_path):
     assert "No space left on device" in said and "make room there" in said
     line.check()
     assert list((inside / "state").glob("*.journal")) == []        # it would be a state of the past
+
+
+def test_a_standby_that_is_kept_off_the_disk_leaves_no_journal_of_the_one_before(world, tmp_path):
+    """The one before has not stopped: the order for the next one has overtaken that."""
+    broker, workers, _ = world
+    workers.append(Managed(tmp_path, "w-3", ["--state-dir", tmp_path / "state"]))
+    one, two = workers[0], workers[2]
+    pipeline = running_pair(broker, (one, two))
+    assert len(list((tmp_path / "state").glob("*.journal"))) == 1
+    two.assign(pipeline, 3, broker, hold=True, follow=True, state_disk="off")
+    two.boss.wait("Report", pipeline_id=pipeline, epoch=3, state="prepared")
+    one.assign(pipeline, 1, broker, standby={"epoch": 3, "url": f"{two.url}/api/v1/pipelines/{pipeline}/standby?epoch=1&for=3"})
+    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, standby=3)
+    assert list((tmp_path / "state").glob("*.journal")) == []

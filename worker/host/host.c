@@ -258,10 +258,14 @@ static void entry_inherit(struct entry *entry)
     instance_free(entry->before);
     entry->before = NULL;
 }
+void entry_remove_journal(const struct entry *entry)
+{
+    if (entry->host->state_dir != NULL && !entry->host->is_closing) journal_remove(entry->host->state_dir, entry->pipeline_id);
+}
 static void entry_has_stopped(struct entry *entry)
 {
     entry_taps_end(entry, "the pipeline stopped");
-    if (entry->host->state_dir != NULL && !entry->host->is_closing) journal_remove(entry->host->state_dir, entry->pipeline_id);
+    entry_remove_journal(entry);
     entry_set_state(entry, entry->is_drained ? RUN_DRAINED : RUN_STOPPED, NULL, NULL, false);
     entry_remember(entry);
 }

@@ -135,6 +135,8 @@ struct made {
 };
 void entry_on_made(struct entry *entry, const struct made *made);
 void entry_replace_now(struct entry *entry);             /* `instance` closes, `next` follows */
+/* Of what has stopped; a worker that ends keeps it. */
+void entry_remove_journal(const struct entry *entry);
 void entry_go_on(struct entry *entry);                   /* opens `next` if nothing holds it back */
 void entry_drained(struct entry *entry);                 /* nothing is left in its broker sessions: they end */
 void entry_release(struct entry *entry);                 /* is_held no more: what is made connects */

@@ -8,6 +8,7 @@
 #include "worker/host/follower.h"
 #include "worker/host/follower_link.h"
 #include "worker/host/host_internal.h"
+#include "worker/host/journal.h"
 #include "worker/host/standby.h"
 
 /* ---- who follows what runs here ------------------------------------------------------------------------------------------- */
@@ -107,6 +108,8 @@ struct tunnel_task {
     struct thread_task task;
     struct follower_link *link;
     struct http_tunnel tunnel;
+    const struct instance *instance;
+    const char *state_dir;               /* of the worker; NULL: it has none */
 };
 static void follower_free_when_done(struct follower *f)
 {
@@ -124,6 +127,7 @@ static void on_back(struct thread_task *task)
     f->is_back = true;
     if (f->is_dropped) {
         instance_post(f->instance, instance_free);       /* its journal is of that thread */
+        if (entry->is_stopped) entry_remove_journal(entry);      /* it may have begun one since the stop */
     } else {
         const char *lack = following_lack(f->instance);
         entry->follower = NULL;
@@ -167,6 +171,8 @@ void entry_drop_next(struct entry *entry)
 static void on_tunnel_task(struct thread_task *task)     /* data thread */
 {
     struct tunnel_task *given = container_of(task, struct tunnel_task, task);
+    /* It writes no journal in the place of that of the standby before it, which has had its last turn on this thread. */
+    if (given->instance->state_dir == NULL && given->state_dir != NULL) journal_remove(given->state_dir, given->instance->pipeline_id);
     follower_link_accept(given->link, given->tunnel);
     free(given);
 }
@@ -180,7 +186,8 @@ static void on_tunnel(void *self, struct http_tunnel tunnel)
         return;
     }
     struct tunnel_task *task = mem_zalloc(sizeof *task);
-    *task = (struct tunnel_task){ .task.run = on_tunnel_task, .link = f->link, .tunnel = tunnel };
+    *task = (struct tunnel_task){ .task.run = on_tunnel_task, .link = f->link, .tunnel = tunnel, .instance = f->instance,
+                                  .state_dir = f->entry->host->state_dir };
     data_thread_post(f->instance->thread, &task->task);
 }
 static struct follower *follower_new(struct entry *entry)
