@@ -224,7 +224,9 @@ static int open_host(struct node *node)
                                     .events = { .self = node, .on_state = node_on_state,
                                                 .fetch_state = node->is_standalone ? NULL : node_fetch_state } };
     int rc = host_open(&node->host, net_loop_uv(node->loop), &options);
-    return rc == 0 ? 0 : cannot_start("pipelines", err_text(rc));
+    if (rc != 0) return cannot_start("pipelines", err_text(rc));
+    if (!node->is_standalone) host_warm_up(node->host);
+    return 0;
 }
 
 static int open_api(struct node *node)

@@ -55,6 +55,9 @@ struct host_options {
 
 /* The caller owns *out. The data threads run when this returns. */
 MUST_CHECK int host_open(struct host **out, uv_loop_t *control_loop, const struct host_options *options);
+/* Makes a pipeline and throws it away, without a report or a connection. The first one of a process waits a millisecond for the threads of
+ * the pool and the pages of the compiler, and on a spare worker the first one is a failover. At most once. */
+void host_warm_up(struct host *host);
 /* Stops every pipeline (their broker sessions are kept), joins the threads and frees the host; then done runs on the loop. */
 void host_close(struct host *host, void (*done)(void *arg), void *arg);
 

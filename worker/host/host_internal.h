@@ -17,6 +17,7 @@ struct host_making {                     /* host_making.c */
     struct list queue;                   /* of struct making_job: first starts that wait for their turn */
     uint32_t fresh_left;                 /* how many may go before the next step */
     uv_timer_t pace;
+    uv_work_t warm_up;
     void (*on_closed)(struct host *host);
 };
 struct host {

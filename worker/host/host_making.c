@@ -178,6 +178,32 @@ void entry_make(struct entry *entry, const struct run_assignment *spec)
     if (!uv_is_active((uv_handle_t *)&host->making.pace)) (void)uv_timer_start(&host->making.pace, on_pace, FRESH_STEP_MS, FRESH_STEP_MS);
 }
 
+/* ---- warming up ---------------------------------------------------------------------------------------------------------- */
+static void on_warm_up(uv_work_t *work)
+{
+    static const struct named_text params[] = { { "host", "localhost" } };
+    static const struct connector_def connector = { .name = "mq", .type = "mqtt", .params = params, .params_count = ARRAY_COUNT(params) };
+    static const struct run_assignment filter = { .pipeline_id = "-", .group = "", .name = "-", .epoch = 1, .connectors = &connector, .connectors_count = 1,
+                                                  .source = "stream S = E.from(mq, topic: \"in\").where(x > 0.0).to(mq, topic: \"out\")" };
+    OWNED(text_builder) why = { 0 };
+    struct instance *made;
+    (void)work;
+    INVARIANT(instance_create(&made, &(struct instance_spec){ .spec = &filter, .worker_id = "-", .workdir = ".", .secrets_dir = "" }, &why) == 0);
+    instance_free(made);
+}
+static void on_warm(uv_work_t *work, int status)
+{
+    struct host *host = container_of(work, struct host, making.warm_up);
+    (void)status;
+    host->jobs--;
+    host_finish_if_closed(host);
+}
+void host_warm_up(struct host *host)
+{
+    host->jobs++;
+    INVARIANT(uv_queue_work(host->control_loop, &host->making.warm_up, on_warm_up, on_warm) == 0);
+}
+
 /* ---- life ---------------------------------------------------------------------------------------------------------------- */
 void host_making_open(struct host *host)
 {

@@ -38,6 +38,14 @@ static bool all_run(struct rig *rig, void *expected)
     return count == *(unsigned *)expected;
 }
 
+TEST(warming_up_is_no_pipeline_and_closing_waits_for_it)
+{
+    struct rig rig;
+    rig_open(&rig, HOST_LINK_DOWN);
+    host_warm_up(rig.host);
+    rig_close(&rig);
+    CHECK_INT(rig.reports, 0);
+}
 TEST(many_first_starts_take_turns_and_a_failover_waits_for_none)
 {
     struct rig rig;
