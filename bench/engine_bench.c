@@ -6,9 +6,10 @@
  * to be mostly undisturbed and in the cache for both; the ratio is the median of those of the slices. */
 #include <dlfcn.h>
 #include <inttypes.h>
+#include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/resource.h>
+#include <string.h>
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
@@ -203,11 +204,19 @@ static void compare_with_peer(struct bench *b, const struct peers *peers, const 
            name, ns[0], ns[slices / 2], ratios[slices / 2], ratios[slices / 10], ratios[slices * 9 / 10], slices, matches);
 }
 
+/* Of this program alone. What getrusage(2) says survives exec: it is never less than what the caller had. */
 static double peak_kib(void)
 {
-    struct rusage usage;
-    getrusage(RUSAGE_SELF, &usage);
-    return (double)usage.ru_maxrss;
+    const char *name = "VmHWM:";
+    char line[256];
+    double kib = NAN;
+    FILE *status = fopen("/proc/self/status", "re");
+    if (status == NULL) return kib;
+    while (fgets(line, sizeof line, status) != NULL) {
+        if (strncmp(line, name, strlen(name)) == 0) kib = strtod(line + strlen(name), NULL);
+    }
+    (void)fclose(status);
+    return kib;
 }
 
 int main(int argc, char **argv)
