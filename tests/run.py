@@ -65,7 +65,7 @@ def lanes(suite, build):
     if suite == "e2e":                    # the first builds the images, the others take them; monitoring is e2e-compose's alone
         return [[("e2e-raft", [tests / "e2e-raft/run.sh", "--short"]), ("e2e-scaling", [tests / "e2e-scaling/run.sh", "--short", "--no-build"]),
                  ("e2e-compose", [tests / "e2e-compose/run.sh"]),
-                 ("e2e-compose, the other Compose", ["env", "PERUN_COMPOSE=other", tests / "e2e-compose/run.sh", "--short", "--no-build"]),
+                 ("e2e-compose, the other Compose", ["env", "PERUN_COMPOSE=other", tests / "e2e-compose/run.sh", "--short"]),
                  ("the Debian package", [PYTHON, "-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider", tests / "package"]),
                  ("chaos on containers", [tests / "drills/run", "--runner", "compose", "--no-build", "chaos", "--duration", "20"])]]
     if suite == "lang":
