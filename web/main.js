@@ -11,7 +11,8 @@ const SCREENS = [
   ['cluster', 'Cluster', () => import('./cluster.js')], ['p', '', () => import('./pipeline.js')], ['g', '', () => import('./group.js')],
 ];
 const main = $('#main');
-let leave = () => {}, turn = 0;
+const RETRY_MS = 400, RELOAD_MS_MIN = 3000;
+let leave = () => {}, turn = 0, isScreenMissing = false;
 
 const decoded = part => { try { return decodeURIComponent(part); } catch { return part; } };        // a % that somebody typed
 
@@ -20,15 +21,23 @@ async function route() {
   const screen = SCREENS.find(s => s[0] === name) || SCREENS[0], mine = ++turn;
   const { mount, title } = await screen[2]().catch(() => ({}));
   if (mine !== turn) return;
-  if (!mount) { setTimeout(() => mine === turn && route(), 400); return; }                // the coordinator is just being restarted
+  isScreenMissing = !mount;
+  frame();
+  if (!mount) { reload(mine); return; }                // the coordinator is just being restarted
   leave();
   main.replaceChildren();
   main.className = `screen-${screen[0] || 'overview'}`;
   document.title = `${title?.(rest) || screen[1]} - perun`;
   leave = mount(main, rest) || (() => {});
-  nav(name);
   scrollTo(0, 0);
   if (!main.contains(document.activeElement)) main.focus({ preventScroll: true });        // who cannot see it hears that the screen is another one
+}
+// A browser may remember for the life of a page that a module could not be had. So the page begins anew once it is served again; the tab keeps key and draft.
+async function reload(mine) {
+  const isServed = await fetch('./', { cache: 'no-store' }).then(answer => answer.ok, () => false);
+  if (mine !== turn) return;
+  if (isServed && performance.now() > RELOAD_MS_MIN) location.reload();
+  else setTimeout(() => reload(mine), RETRY_MS);
 }
 function nav(name) {
   const waiting = state.pipelines.filter(p => p.state !== 'run' && p.state !== 'move').length, here = name === 'p' || name === 'g' ? 'pipelines' : name;
@@ -51,6 +60,8 @@ function frame() {
     : state.downSince && Date.now() - state.downSince > 1200
     ? html`<p class="notice bad">${icon('fail')}<span><b>No coordinator answers for ${ago(state.downSince)}.</b>
         ${state.ready ? 'This is the last known state; running pipelines do not need a coordinator.' : `Tried ${via()}: ${state.why}.`} Trying on.</span></p>`
+    : isScreenMissing ? html`<p class="notice warn">${icon('wait')}<span><b>This screen cannot be loaded from ${location.host}.</b>
+        Trying on; every other coordinator has it, too.</span></p>`
     : none ? html`<p class="notice warn">${icon('wait')}<span><b>No leader.</b> Pipelines run on; changes wait until ${isMajority
         ? 'one is elected, usually below a second' : `more than half of the coordinators run: ${up.length} of ${state.members.length} answer`}.</span></p>`
       : html``);

@@ -77,6 +77,8 @@ class Page:
         while True:
             message = json.loads(self._socket.recv())
             if message.get("id") == self._calls:
+                if re.search(r"navigated|context", message.get("error", {}).get("message", "")):
+                    raise ConnectionError(f"{method}: the page is just being replaced: {message['error']}")          # who waits asks again
                 assert "error" not in message, (method, message["error"])
                 return message["result"]
             self._note(message)

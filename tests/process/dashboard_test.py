@@ -454,14 +454,16 @@ def test_text_of_events_and_names_is_never_markup(deployed, page):
     assert page.problems == []
 
 
-def test_a_screen_that_cannot_be_loaded_comes_once_it_can(deployed, page):
+@pytest.mark.parametrize("file", ["deploy.js", "vpl.js"])          # the screen, and what it imports
+def test_a_screen_that_cannot_be_loaded_says_so_and_comes_once_it_can(deployed, page, file):
     page.open(f"{deployed.coordinators[0].url}/ui/")
     page.wait_text("No input lost", "main")
-    page("Network.setBlockedURLs", urls=["*/deploy.js"])
+    page("Network.setBlockedURLs", urls=[f"*/{file}"])
     page.run("location.hash = '#/deploy'")
-    wait_until(lambda: page.run("1") and any(url.endswith("/deploy.js") for url in page.requests), 10, "the screen to be asked for")
+    page.wait_text("This screen cannot be loaded from 127.0.0.1:", "#notice")
     page("Network.setBlockedURLs", urls=[])
     page.wait_text("New pipeline", "main h1")
+    assert "cannot be loaded" not in page.text("#notice")
 
 
 @pytest.mark.parametrize("screen", ["p", "g", "deploy", "pipelines"])
