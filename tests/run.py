@@ -62,7 +62,7 @@ def lanes(suite, build):
         return sorted(found, key=len, reverse=True)
     if suite == "hostile":
         return pytest((tests / "api").glob("hostile_*_test.py"))
-    if suite == "e2e":                    # the first builds the images, the others take them; monitoring is e2e-compose's alone
+    if suite == "e2e":                    # the first that runs builds the images, the others find them; monitoring is e2e-compose's alone
         return [[("e2e-raft", [tests / "e2e-raft/run.sh", "--short"]), ("e2e-scaling", [tests / "e2e-scaling/run.sh", "--short", "--no-build"]),
                  ("e2e-compose", [tests / "e2e-compose/run.sh"]),
                  ("e2e-compose, the other Compose", ["env", "PERUN_COMPOSE=other", tests / "e2e-compose/run.sh", "--short"]),

@@ -10,34 +10,40 @@ const SCREENS = [
   ['connectors', 'Connectors', () => import('./connectors.js')], ['events', 'Events', () => import('./events.js')],
   ['cluster', 'Cluster', () => import('./cluster.js')], ['p', '', () => import('./pipeline.js')], ['g', '', () => import('./group.js')],
 ];
-const main = $('#main');
-const RETRY_MS = 400, RELOAD_MS_MIN = 3000;
-let leave = () => {}, turn = 0, isScreenMissing = false;
+const main = $('#main'), RETRY_MS = 1000, RETRY_MS_MAX = 60000;
+let leave = () => {}, turn = 0;
 
 const decoded = part => { try { return decodeURIComponent(part); } catch { return part; } };        // a % that somebody typed
 
+// In the place of a screen whose files cannot be had. A browser may remember that for the life of a page, so the page begins anew once it is served:
+// ever more seldom where that does not help. The tab keeps its key.
+function missing() {
+  const mine = turn, reloads = Number(sessionStorage['perun reloads'] || 0);
+  render(main, html`<h1>This screen cannot be loaded</h1>
+    <p class="why">${location.host} does not send its files, or the browser blocks them. Trying on.</p>`);
+  async function retry() {
+    const isServed = mine === turn && await fetch('./', { cache: 'no-store' }).then(answer => answer.ok, () => false);
+    if (mine !== turn) return;
+    if (!isServed) { setTimeout(retry, RETRY_MS); return; }
+    sessionStorage['perun reloads'] = reloads + 1;
+    location.reload();
+  }
+  setTimeout(retry, Math.min(RETRY_MS * 2 ** reloads, RETRY_MS_MAX));
+}
 async function route() {
   const [, name = '', ...rest] = location.hash.replace(/^#/, '').split('/').map(decoded);
   const screen = SCREENS.find(s => s[0] === name) || SCREENS[0], mine = ++turn;
-  const { mount, title } = await screen[2]().catch(() => ({}));
+  const { mount, title } = await screen[2]().catch(() => ({ mount: missing }));
   if (mine !== turn) return;
-  isScreenMissing = !mount;
-  frame();
-  if (!mount) { reload(mine); return; }                // the coordinator is just being restarted
+  if (mount !== missing) sessionStorage.removeItem('perun reloads');
   leave();
   main.replaceChildren();
   main.className = `screen-${screen[0] || 'overview'}`;
   document.title = `${title?.(rest) || screen[1]} - perun`;
   leave = mount(main, rest) || (() => {});
+  nav(name);
   scrollTo(0, 0);
   if (!main.contains(document.activeElement)) main.focus({ preventScroll: true });        // who cannot see it hears that the screen is another one
-}
-// A browser may remember for the life of a page that a module could not be had. So the page begins anew once it is served again; the tab keeps key and draft.
-async function reload(mine) {
-  const isServed = await fetch('./', { cache: 'no-store' }).then(answer => answer.ok, () => false);
-  if (mine !== turn) return;
-  if (isServed && performance.now() > RELOAD_MS_MIN) location.reload();
-  else setTimeout(() => reload(mine), RETRY_MS);
 }
 function nav(name) {
   const waiting = state.pipelines.filter(p => p.state !== 'run' && p.state !== 'move').length, here = name === 'p' || name === 'g' ? 'pipelines' : name;
@@ -60,8 +66,6 @@ function frame() {
     : state.downSince && Date.now() - state.downSince > 1200
     ? html`<p class="notice bad">${icon('fail')}<span><b>No coordinator answers for ${ago(state.downSince)}.</b>
         ${state.ready ? 'This is the last known state; running pipelines do not need a coordinator.' : `Tried ${via()}: ${state.why}.`} Trying on.</span></p>`
-    : isScreenMissing ? html`<p class="notice warn">${icon('wait')}<span><b>This screen cannot be loaded from ${location.host}.</b>
-        Trying on; every other coordinator has it, too.</span></p>`
     : none ? html`<p class="notice warn">${icon('wait')}<span><b>No leader.</b> Pipelines run on; changes wait until ${isMajority
         ? 'one is elected, usually below a second' : `more than half of the coordinators run: ${up.length} of ${state.members.length} answer`}.</span></p>`
       : html``);

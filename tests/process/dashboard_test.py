@@ -460,10 +460,21 @@ def test_a_screen_that_cannot_be_loaded_says_so_and_comes_once_it_can(deployed, 
     page.wait_text("No input lost", "main")
     page("Network.setBlockedURLs", urls=[f"*/{file}"])
     page.run("location.hash = '#/deploy'")
-    page.wait_text("This screen cannot be loaded from 127.0.0.1:", "#notice")
+    page.wait_text("This screen cannot be loaded", "main h1")
     page("Network.setBlockedURLs", urls=[])
     page.wait_text("New pipeline", "main h1")
-    assert "cannot be loaded" not in page.text("#notice")
+
+
+def test_a_page_that_is_not_served_is_not_given_up_for_a_screen(deployed, page):
+    url = f"{deployed.coordinators[0].url}/ui/"
+    page.open(url)
+    page.wait_text("No input lost", "main")
+    page("Network.setBlockedURLs", urls=[url + "*"])
+    page.run("window.isFirst = true; location.hash = '#/deploy'")
+    wait_until(lambda: page.run("1") and page.requests.count(url) >= 3, 120, "it to be asked for twice more")
+    assert page.run("window.isFirst") is True
+    page.run("location.hash = '#/'")
+    page.wait_text("No input lost", "main")
 
 
 @pytest.mark.parametrize("screen", ["p", "g", "deploy", "pipelines"])
