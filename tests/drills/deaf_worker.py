@@ -1,12 +1,12 @@
 """A worker that goes on talking and stops reading: its window closes, and whoever sends to it must notice and let go."""
 import json
-import re
 import socket
-import subprocess
 import threading
 import time
 
 import websocket
+
+from tests.drills.sockets import sockets
 
 PING_S = 0.1
 RECEIVE_BYTES = 4096
@@ -35,19 +35,18 @@ class DeafWorker:
         except (OSError, websocket.WebSocketException):
             self.refused_ns = time.monotonic_ns()
 
-    def rows(self):
-        """The coordinator's end of the connection as `ss` shows it; [] when it holds none."""
-        listed = subprocess.run(["ss", "-Htnp", f"sport = :{self.port} and dport = :{self.local_port}"], capture_output=True, text=True, check=True)
-        return [line.split() for line in listed.stdout.split("\n") if line]
+    def _far_end(self):
+        """The coordinator's end of the connection; [] when its kernel holds none."""
+        return sockets("-p", f"sport = :{self.port} and dport = :{self.local_port}")
 
     def sample(self):
-        rows = self.rows()
-        self.waiting_bytes += [int(row[2]) for row in rows]
-        return rows
+        found = self._far_end()
+        self.waiting_bytes += [one.unsent_bytes for one in found]
+        return found
 
     def is_held(self):
         """Does a process still have a descriptor for it?"""
-        return any(re.search(r"\bfd=\d+", " ".join(row)) for row in self.rows())
+        return any(one.pids for one in self._far_end())
 
     def close(self):
         self.socket.sock.close()

@@ -1,21 +1,13 @@
 """Cuts and delays between processes on one loopback: each node runs under a group id of its own, and nft drops by group, port and direction.
 
 Only inside a network namespace of our own. Each cut counts what it drops; a cut that dropped nothing did not bite."""
-import re
-import subprocess
 import time
 
+from tests.drills.sockets import connections
 from tests.harness import link
 from tests.harness.process import ROOT, Process
 
 GROUP_FIRST = 20001
-
-
-def connections(pid, *options):
-    """(local port, peer port) of the TCP sockets of a process, as ss shows them with these options."""
-    listed = subprocess.run(["ss", "-Htnp", *options], capture_output=True, text=True, check=True).stdout
-    rows = [line.split() for line in listed.split("\n") if re.search(rf"\bpid={pid}\b", line)]
-    return {tuple(int(end.rsplit(":", 1)[1].replace("*", "0")) for end in row[3:5]) for row in rows}
 
 
 class Wall:

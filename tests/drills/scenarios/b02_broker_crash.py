@@ -4,11 +4,10 @@ The shipped broker saves once a second; the first crash comes when the sessions 
 than that is lost with the broker, and so is what arrives before its pipeline has subscribed again. How much that is depends on the machine, so
 a quick run only shows it; that each lost event is reported is exact. Outputs go on to the sink at once, however many it has not acknowledged:
 what waits for it in the broker is lost with the broker, and no pipeline can know."""
-import subprocess
 import time
 
 from tests.drills.rig import Rig
-from tests.drills.wall import connections
+from tests.drills.sockets import connections, sockets
 from tests.harness.process import wait_until
 
 ABOUT = {"id": "D-B02", "title": "Broker crash", "n": 50, "quick": 3, "is_patient": True}
@@ -22,8 +21,7 @@ def crash(broker, load):
     """SIGKILL, with all that the broker has written to the load delivered. A socket that is closed with bytes unread is reset, and what it had not sent
     is thrown away (RFC 2525, section 2.17): outputs that the broker has acknowledged."""
     def unsent_bytes():
-        listed = subprocess.run(["ss", "-Htn", "sport", "=", f":{broker.port}"], capture_output=True, text=True, check=True).stdout
-        return sum(int(row[2]) for row in map(str.split, listed.splitlines()) if int(row[4].rsplit(":", 1)[1]) in ports)
+        return sum(one.unsent_bytes for one in sockets(f"sport = :{broker.port}") if one.peer_port in ports)
     ports = {local for local, _ in connections(load.pid)}
     broker.process.freeze()
     wait_until(lambda: unsent_bytes() == 0, what="the load to have all that the broker wrote")

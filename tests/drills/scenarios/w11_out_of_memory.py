@@ -6,13 +6,13 @@ import os
 import pathlib
 import signal
 import socket
-import subprocess
 import threading
 import time
 
 import paho.mqtt.publish as publish
 
 from tests.drills.rig import HANG_S, Rig
+from tests.drills.sockets import sockets
 from tests.harness.broker import Bridge
 from tests.harness.cluster import Broker
 from tests.harness.phases import Skip
@@ -85,8 +85,8 @@ class Valve(Bridge):
 
     def _is_all_read(self):
         """Of the connections of this port, neither end has bytes in the kernel's queues."""
-        said = subprocess.run(["ss", "-Htn", "state", "established", f"sport = :{self.port} or dport = :{self.port}"], check=True, capture_output=True)
-        return all(line.split()[:2] == [b"0", b"0"] for line in said.stdout.splitlines())
+        ends = sockets(f"sport = :{self.port} or dport = :{self.port}")
+        return all(one.unread_bytes == one.unsent_bytes == 0 for one in ends if one.state == "ESTAB")
 
     def _has_said(self, worker):
         process = worker.process
