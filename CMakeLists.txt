@@ -42,6 +42,9 @@ if(PERUN_SANITIZE)
     add_compile_options(-fno-sanitize=object-size,pointer-overflow)
   endif()
   add_link_options(-fsanitize=${PERUN_SANITIZE})
+  if(PERUN_SANITIZE STREQUAL address,undefined AND CMAKE_C_COMPILER_ID STREQUAL GNU)      # tests start it thousands of times: so a start costs half
+    add_link_options(-static-libasan -static-libubsan -no-pie)
+  endif()
   if(PERUN_SANITIZE STREQUAL thread)      # it does not follow fences, and ours stand between atomics only; what it adds looks uninitialized to gcc
     add_compile_options(-Wno-tsan -Wno-maybe-uninitialized)
   endif()
