@@ -85,7 +85,12 @@ static bool has_stopped(struct rig *rig, void *arg)
     (void)arg;
     return rig->state == RUN_STOPPED;
 }
-/* A worker lives for months, and what it runs comes and goes. */
+/* A worker lives for months, and what it runs comes and goes. Races need no such number, and looking for them makes it half a minute. */
+#ifdef __SANITIZE_THREAD__
+#define DELETED 2000u
+#else
+#define DELETED 10000u
+#endif
 TEST(what_was_deleted_leaves_nothing_behind)
 {
     static char source[8192];
@@ -95,7 +100,7 @@ TEST(what_was_deleted_leaves_nothing_behind)
     log_configure(&(struct log_options){ .node = "test", .level = LOG_ERROR, .fd = STDERR_FILENO });
     (void)snprintf(source, sizeof source, "%s #%0*d", SOURCE, (int)(sizeof source - sizeof SOURCE - 4), 0);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    for (unsigned i = 0; i < 10000; i++) {
+    for (unsigned i = 0; i < DELETED; i++) {
         (void)snprintf(id, sizeof id, "p%u", i);
         CHECK_INT(rig_start(&rig, &(struct rig_start){ .id = id, .epoch = 1, .source = source }), 0);
         if (i % 2 == 0) CHECK(rig_until(&rig, is_running, id));
