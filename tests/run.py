@@ -150,8 +150,8 @@ class Runner:
         folder = ROOT / "build" / build
         images = {} if build in ("asan", "tsan") else {"PERUN_IMAGE_BINARIES": str(folder)}          # they have no libraries of sanitizers
         environment = {**images, **SHORTER.get(build, {}), **os.environ, "PERUN_BINARY": str(folder / "perun"),
-                       "PYTHONDONTWRITEBYTECODE": "1", "COLUMNS": "200", "ASAN_OPTIONS": ASAN_OPTIONS, "UBSAN_OPTIONS": "print_stacktrace=1:halt_on_error=1",
-                       "TSAN_OPTIONS": "halt_on_error=1"}
+                       "PYTHONDONTWRITEBYTECODE": "1", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "COLUMNS": "200", "ASAN_OPTIONS": ASAN_OPTIONS,
+                       "UBSAN_OPTIONS": "print_stacktrace=1:halt_on_error=1", "TSAN_OPTIONS": "halt_on_error=1"}
         for title, argv in lane:
             self.run(title if build == "release" else f"{build}: {title}", argv, environment)
 

@@ -41,6 +41,11 @@ FAINT = """(() => {
 })()"""
 
 
+def _connect(url):
+    """What comes is decoded, which finds bad UTF-8: the library would look for it first, byte by byte in Python."""
+    return websocket.create_connection(url, timeout=START_TIMEOUT_S, suppress_origin=True, skip_utf8_validation=True)
+
+
 class Page:
     """`with Page(folder) as page:`; what goes wrong in the page (errors, refusals by its content security policy) is kept in `problems`."""
 
@@ -57,10 +62,10 @@ class Page:
         self.process.start()
         line = self.process.wait_line("DevTools listening on ws://", START_TIMEOUT_S)
         url = re.search(r"ws://\S+", line)[0]
-        self._socket = websocket.create_connection(url, timeout=START_TIMEOUT_S, suppress_origin=True)
+        self._socket = _connect(url)
         target = next(t for t in self("Target.getTargets")["targetInfos"] if t["type"] == "page")
         self._socket.close()
-        self._socket = websocket.create_connection(re.sub(r"/browser/.*", f"/page/{target['targetId']}", url), timeout=START_TIMEOUT_S, suppress_origin=True)
+        self._socket = _connect(re.sub(r"/browser/.*", f"/page/{target['targetId']}", url))
         for domain in ("Page", "Runtime", "Log", "Network"):
             self(f"{domain}.enable")
         return self

@@ -11,6 +11,7 @@ from .process import wait_until
 
 
 INFLIGHT_MAX = 1000                      # published and not acknowledged
+WINDOW = 200                             # of those, sent: paho goes through all of them at each acknowledgement
 SILENT_S = 20.0                          # nothing at all for so long: it hangs. A busy machine is slow, but goes on
 
 
@@ -130,7 +131,7 @@ class Source:
         self._stop = threading.Event()
         self._thread = None
         self.client = new_client(client_id)
-        self.client.max_inflight_messages_set(INFLIGHT_MAX)
+        self.client.max_inflight_messages_set(WINDOW)
         self.client.max_queued_messages_set(0)
         self.client.on_connect = lambda *_: self._connected.release()
         self.client.on_publish = self._on_publish

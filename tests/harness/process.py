@@ -1,6 +1,5 @@
 """Child processes: their output line by line, waits on lines and on conditions, and an end that is always reached."""
 import atexit
-import ctypes
 import os
 import pathlib
 import random
@@ -12,6 +11,8 @@ import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 _children = []
+# No child outlives who started it. By a command, since for a preexec_fn Python would copy all of itself: thousands of times in a run.
+DIES_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL", "--"]
 PORTS, PORT_BLOCK = range(10000, 30000), 100
 _port_blocks, _ports, _ports_lock = [], [], threading.Lock()        # sockets that hold our blocks; what is left of the last one
 # What a child of perun never says: the words of the sanitizers and of our own invariants.
@@ -88,11 +89,6 @@ def free_port(count=1):
                 return given[0]
 
 
-def _die_with_parent():
-    ctypes.CDLL("libc.so.6").prctl(1, signal.SIGKILL)
-    os.setpgid(0, 0)
-
-
 def on_small_disk(folder):
     """What stands before a command for which `folder`, a new one, is a file system of 64 MiB that nobody else sees."""
     folder.mkdir()
@@ -117,12 +113,10 @@ class Process:
         self._changed = threading.Condition()
 
     def start(self):
-        environment = dict(os.environ)
-        for key in [k for k in environment if k.startswith("PERUN_")]:
-            del environment[key]
-        environment.update(self.env or {})
-        self.child = subprocess.Popen(self.argv, stdin=subprocess.PIPE if self.has_stdin else subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-                                      env=environment, cwd=self.cwd, preexec_fn=_die_with_parent)
+        environment = {key: value for key, value in os.environ.items() if not key.startswith("PERUN_")}
+        own = ["env", *(f"{key}={value}" for key, value in self.env.items())] if self.env else []       # what is preloaded is not meant for setpriv
+        self.child = subprocess.Popen([*DIES_WITH_PARENT, *own, *self.argv], stdin=subprocess.PIPE if self.has_stdin else subprocess.DEVNULL,
+                                      stdout=subprocess.PIPE, stderr=subprocess.STDOUT, env=environment, cwd=self.cwd, process_group=0)
         _children.append(self.child)
         self._reader = threading.Thread(target=self._read, args=(self.child,), daemon=True)
         self._reader.start()

@@ -41,7 +41,10 @@ REPEAT = re.compile(r"<<(\d+)\*(.*?)>>")
 
 
 def repeat(text):
-    return REPEAT.sub(lambda m: "".join(m.group(2).replace("{i}", str(i)) for i in range(int(m.group(1)))), text)
+    def written_out(match):
+        count, piece = int(match.group(1)), match.group(2)
+        return "".join(piece.replace("{i}", str(i)) for i in range(count)) if "{i}" in piece else piece * count
+    return REPEAT.sub(written_out, text)
 
 
 def expand(text):

@@ -59,7 +59,7 @@ def tools():
 
 
 def objects(text):
-    return {(o["kind"], o["metadata"]["name"]): o for o in yaml.safe_load_all(text) if o}
+    return {(o["kind"], o["metadata"]["name"]): o for o in yaml.load_all(text, yaml.CSafeLoader) if o}
 
 
 @pytest.fixture(scope="module")
