@@ -31,11 +31,21 @@ function meet(members) {
   Object.assign(state, { members: members.members, term: members.term, quorum: members.quorum, tolerated: members.failures_tolerated, staleSince: members.stale_since || '' });
 }
 const look = async () => meet(await get('/members'));
-const connectors = async () => { state.connectors = (await get('/connectors?limit=1000')).connectors; };
+
+// Answers overtake each other. An older list must not replace a newer one: nothing would ask again before the next change.
+function inOrder(ask, take) {
+  let asked = 0, taken = 0;
+  return async () => {
+    const turn = ++asked, answer = await ask();
+    if (turn < taken) return;
+    taken = turn;
+    take(answer);
+  };
+}
+const connectors = inOrder(() => get('/connectors?limit=1000'), answer => { state.connectors = answer.connectors; });
 
 // The first picture has the connectors, too; from then on events say when they change.
-export const refresh = () => guarded(async () => {
-  const [topology, workers] = await Promise.all([get('/topology'), get('/workers?limit=1000'), look(), state.ready || connectors()]);
+const lists = inOrder(() => Promise.all([get('/topology'), get('/workers?limit=1000'), look(), state.ready || connectors()]), ([topology, workers]) => {
   state.workers = workers.workers;
   state.pipelines = topology.groups.flatMap(g => g.pipelines.map(p => {
     const path = `${g.group_name}/${p.name}`;
@@ -44,6 +54,7 @@ export const refresh = () => guarded(async () => {
   state.pipelines.sort((a, b) => order.compare(a.path, b.path));
   state.byId = new Map(state.pipelines.map(p => [p.path, p]));
 });
+export const refresh = () => guarded(lists);
 
 // A move that cannot arrive because of its connector is a wait, whatever it is called.
 const STATES = { Running: 'run', Migrating: 'move', Deploying: 'wait', Failed: 'fail', Quarantined: 'stop', Stopped: 'no' };

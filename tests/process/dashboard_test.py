@@ -412,6 +412,28 @@ HOLD = """window.hold = (part, fails) => {
     return effects;
   };
 }"""
+
+
+@pytest.mark.parametrize("part, shown", [("/topology", "pipelines"), ("/connectors", "connectors")])
+def test_a_list_that_was_overtaken_does_not_replace_the_newer_one(single, page, part, shown):
+    def add(name):
+        single.add_mqtt_connector(name)
+        spec = {"name": name, "pipelines": [{"name": "p", "source": filter_program(f"in/{name}", f"out/{name}")}]}
+        assert single.api().post("pipeline-groups?wait=9", spec).status == 201
+    add("mq")
+    page.open(f"{single.coordinators[0].url}/ui")
+    page.wait_text("The pipeline runs", "h1")
+    page.run("import('./store.js').then(store => { window.known = store.state; window.atOnce = fetch; })")
+    wait_until(lambda: page.run("Boolean(known.health)"), 60, "the event stream, which is opened behind the first lists")
+    page.run(f"{HOLD}; hold('{part}')")
+    add("second")
+    wait_until(lambda: page.run("held.length"), 60, "a list without the third")
+    page.run("window.fetch = atOnce; null")
+    add("third")
+    wait_until(lambda: page.run(f"known.{shown}.length") == 3, 60, "the list with it")
+    assert page.run(f"letIn().then(() => known.{shown}.length)") == 3
+
+
 # The screen, the request whose answer is late, and what is clicked to make it.
 LATE = [("deploy/filters/p0", "/history", None), ("deploy/filters/p0", "/validate", None), ("deploy/filters/p0", "/explain", None),
         ("p/filters/p0", "/operators", None), ("g/filters", "/history", None), ("pipelines/worker:w1", "drain", "[data-act]")]
@@ -637,7 +659,8 @@ def test_a_screen_reader_finds_its_way_through_a_plant_in_trouble(plant, page):
         if screen == "p/ovens/hot":
             page.wait_text(" out", "#program .code > :nth-child(3) span.count")            # the line of its condition
         if screen == "pipelines":
-            assert {("button", "all 7", "true"), ("button", "runs 6", "false"), ("columnheader", "Worker", None)} <= set(parts)
+            wanted = {("button", "all 7", "true"), ("button", "runs 6", "false"), ("columnheader", "Worker", None)}
+            wait_until(lambda w=wanted: w <= set(spoken(page, "pipelines")), 60, "the list after the loss: it comes later than the history")
         page("Emulation.setDeviceMetricsOverride", width=360, height=700, deviceScaleFactor=1, mobile=False)
         wait_until(lambda: page.run("[innerWidth, document.documentElement.scrollWidth]") == [360, 360], 30, f"{screen!r} to fit on a phone")
         page("Emulation.clearDeviceMetricsOverride")
