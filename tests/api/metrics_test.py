@@ -102,7 +102,8 @@ def busy():
         move = cluster.api().post("pipelines/grp/px/migrate", {"target_worker_id": target}).json["migration_id"]
         wait_until(lambda: cluster.api().get(f"migrations/{move}").json["status"] == "completed", 10, "the move")
         cluster.worker(target).kill()
-        wait_until(lambda: cluster.worker_states()[target] == "unhealthy", 10, "the loss")
+        for coordinator in cluster.coordinators:         # the series of each change when it applies that
+            wait_until(lambda c=coordinator: c.api.get(f"workers/{target}").json["status"] == "unhealthy", 10, f"the loss on {coordinator.name}")
         cluster.survivor = next(w for w in cluster.workers if w.id != target)
         events = Source(cluster.broker.port, ["in/0"]).publish(10)
         events.wait_acked()

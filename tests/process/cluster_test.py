@@ -104,6 +104,7 @@ def test_without_a_majority_pipelines_come_back_from_each_restart_of_their_broke
     for worker in cluster.workers:
         worker.process.wait_line('cause="no coordinator that answers has a leader"')
     for _ in range(2):
+        assert cluster.broker.answers()  # so it has read the acknowledgement behind the last output: else that input would come again
         cluster.broker.restart()
         assert_exact(drive(cluster, pairs, 1000))
     for coordinator in cluster.coordinators[1:]:
@@ -129,6 +130,7 @@ def test_an_orderly_broker_restart_loses_nothing(cluster):
     source = Source(cluster.broker.port, list(pairs)).publish(400)
     source.wait_acked()
     assert sink.wait_distinct(200)
+    sink.wait_acknowledged()             # a broker that stands still is quiet, too
     sink.wait_quiet()                    # an input that is not acknowledged yet would come again, among those of the next source
     source.close()
     sink.close()
@@ -187,6 +189,7 @@ def test_a_group_is_deleted_and_its_topics_fall_silent(single):
     pairs = deploy_filters(single, 1)
     assert single.api().delete("pipeline-groups/filters").json == {"torn_down": True}
     wait_until(lambda: single.workers[0].api.get("/api/v1/pipelines").json["pipelines"] == [], 5, "the worker to stop it")
+    single.workers[0].process.wait_line(" state=stopped ")       # the list leaves out what still closes
     sink = Sink(single.broker.port, list(pairs.values()))
     source = Source(single.broker.port, list(pairs)).publish(10)
     source.close()

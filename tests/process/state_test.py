@@ -160,6 +160,9 @@ class Alone:
             lines = self.api.get("/metrics").body.decode().splitlines()
             return [float(line.rsplit(" ", 1)[1]) for line in lines if line.startswith("perun_pipeline_mqtt_inflight_messages{")]
         wait_until(lambda: inflight() == [0.0], 20, "the broker to have all results")
+        # Its journal hears of that later in the same turn of the pipeline's thread. A checkpoint is read behind that turn, and writes nothing.
+        pipeline_id = self.api.get("/api/v1/pipelines").json["pipelines"][0]["id"]
+        assert self.api.post(f"{pipeline_id}/checkpoint").status == 200
 
     def end(self, is_killed=True):
         if is_killed:
@@ -390,9 +393,10 @@ def test_operators_show_what_they_remember():
         deploy(cluster)
         Source(cluster.broker.port, ["in/0"]).publish(12).close()
 
-        def window_of_fives():
+        def window_of_fives():           # its numbers are of different moments: what it remembers is measured at the end of a batch
             operators = cluster.api().get("pipelines/g/p").json["operators"] or []
-            return next((o for o in operators if o["stream"] == "Fives" and o["events_in"] == 12), None)
+            counted = (o for o in operators if o["stream"] == "Fives" and (o["events_in"], o["events_out"], o["partitions"]) == (12, 2, 1))
+            return next((o for o in counted if o["state_bytes"] > 0), None)
         shown = wait_until(window_of_fives, 10, "the numbers of the operator")
         assert shown.pop("state_bytes") > 0
         assert shown == {"stream": "Fives", "operator": "window", "position": 1, "line": 3, "events_in": 12, "events_out": 2,
@@ -416,13 +420,11 @@ def test_describe_tells_how_many_events_were_late():
             event = {"event_type": "Other" if topic == "in/other" else "Reading", "ts": begin_ms + ms}
             source.client.publish(topic, json.dumps(event), qos=1).wait_for_publish(20)
 
-        def all_of_them():
+        def counted():                   # operators count at once, the pipeline at the end of a batch
             pipeline = cluster.api().get("pipelines/g/p").json
-            return pipeline if sum(o["events_in"] for o in pipeline["operators"] or []) == 5 else None
-        pipeline = wait_until(all_of_them, 10, "the events to be counted")
-        sources = [(o["stream"], o["operator"], o["events_in"], o["events_out"], o["late"]) for o in pipeline["operators"]]
-        assert sources == [("In", "from", 4, 2, 2), ("Other", "from", 1, 1, 0)]
-        assert pipeline["events_late"] == 2
+            return pipeline["events_late"], [(o["stream"], o["operator"], o["events_in"], o["events_out"], o["late"]) for o in pipeline["operators"] or []]
+        wanted = 2, [("In", "from", 4, 2, 2), ("Other", "from", 1, 1, 0)]
+        wait_until(lambda: counted() == wanted, 10, f"the counts {wanted}")
         described = subprocess.run([binary(), "describe", "pipeline", "g/p", "--server", cluster.coordinators[0].url], capture_output=True, text=True, timeout=30)
         assert described.returncode == 0 and "\n  events_late: 2\n" in described.stdout, described
         source.close()

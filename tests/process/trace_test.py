@@ -392,7 +392,8 @@ def test_the_traces_of_a_thread_take_together_what_one_may():
             traces()                                         # each knows of all others now
             began, used = time.monotonic(), processor_s()
             publish(source, ['{"n":300}'] * inputs)
-            wait_until(lambda: all(each["fates"]["no"] == inputs for each in traces()), 60, "all inputs to be taken")
+            wait_until(lambda: all(each["fates"]["no"] == inputs and each["count"] > 0 for each in traces()), 60,
+                       "all inputs to be taken, and their explanations, which come after the counters")
             passed, used, explained = time.monotonic() - began, processor_s() - used, [each["count"] for each in traces()]
         source.close()
     cost = 2 * used / (pipelines * inputs + 2 * sum(explained))
