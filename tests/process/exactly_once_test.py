@@ -1,7 +1,9 @@
 """A filter with QoS 2 on a mosquitto as installed: its worker dies at any byte, and each event comes out once. DEATHS=1000 searches longer."""
+import json
 import os
 import random
 import select
+import signal
 import socket
 import struct
 import time
@@ -107,5 +109,38 @@ def test_at_whatever_byte_a_worker_dies_nothing_is_lost_or_doubled(tmp_path, ver
         result = compare(source, sink, {"in": topic})
         assert result["received"] == result["expected"] == DEATHS * ROUND // 2 and result["lost"] + result["doubled"] == [], (topic, result)
     worker.kill()
+    sink.close()
+    broker.stop()
+
+
+@pytest.mark.parametrize("operators", ["", ".window(1).aggregate(seq: last(seq), pad: last(pad))"],
+                         ids=["stateless", "stateful"])
+@pytest.mark.parametrize("fault, messages, batch, pad_bytes", [("kill", 11, 420, 0), ("restart", 40, 1, 60000)],
+                         ids=["kill-4096-results", "broker-restart-1-MiB"])
+def test_a_backlog_that_fills_the_outbox_during_recovery_is_delivered_once(tmp_path, operators, fault, messages, batch,
+                                                                           pad_bytes):
+    broker = Broker(tmp_path).start()
+    program = (f'connector mq = mqtt(host: "127.0.0.1", port: {broker.port}, client_id: "backlog")\n'
+               f'stream S = E.from(mq, topic: "in"){operators}.to(mq, topic: "out", qos: 2)\n')
+    worker = Process("perun", [binary(), "run", "-c", program], tmp_path).start()
+    worker.wait_line("state=running", PATIENCE_S)
+    if fault == "kill":
+        worker.kill()
+    else:
+        worker.signal(signal.SIGSTOP)
+        broker.restart()
+    sink, source, total = Sink(broker.port, ["out"]), Source(broker.port, ["in"]), messages * batch
+    for first in range(0, total, batch):
+        events = [{"seq": seq, "pad": "x" * pad_bytes} for seq in range(first, first + batch)]
+        source.client.publish("in", json.dumps(events), qos=1).wait_for_publish(PATIENCE_S)
+    if fault == "kill":
+        worker.start()
+    else:
+        worker.signal(signal.SIGCONT)
+    assert sink.wait_distinct(total), f"{sink.count} of {total} results arrived"
+    sink.wait_quiet()
+    assert (list(sink.arrivals["out"]), sink.count) == (list(range(total)), total)
+    worker.kill()
+    source.close()
     sink.close()
     broker.stop()

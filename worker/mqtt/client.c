@@ -153,9 +153,24 @@ static void client_send_waiting(struct mqtt_client *c)
     if (client_is_up(c) && c->waiting_completes.length > 0 && !c->once.is_recovering) client_release_completes(c);
     atomic_store_explicit(&c->base.options.stats->inflight_messages, c->outbox.sent, memory_order_relaxed);
 }
+/* True if QoS 2 recovery needs nothing more from the broker: all redelivered inputs have arrived, and the SUBACK has
+ * shown whether the broker supports QoS 2. */
+static bool client_is_recovery_due(const struct mqtt_client *c)
+{
+    return c->once.is_recovering && c->once.has_all_come && !client_is_asking(c) && !c->base.is_muted;
+}
+/* A stateless pipeline must process redelivered inputs before recovery, because they determine the packet ids of its
+ * outputs. A stateful pipeline derives the ids from output numbers. */
+static bool client_recovery_needs_inputs(const struct mqtt_client *c)
+{
+    return c->once.rows > 0 && !client_has_many(c);
+}
 bool client_is_full(const struct connection *connection)
 {
     const struct mqtt_client *c = container_of(connection, const struct mqtt_client, base);
+    /* The outbox cannot drain before recovery, so backpressure on the inputs that recovery needs would deadlock.
+     * The excess is bounded by ONCE_INPUTS_MAX, and by CLIENT_PAUSED_BYTES_MAX for QoS 0 inputs. */
+    if (client_is_recovery_due(c) && client_recovery_needs_inputs(c)) return false;
     bool is_stuck = c->outbox.waiting > 0 && client_is_up(c) && !c->once.is_recovering;      /* recovering: inputs are what it waits for */
     return is_stuck || c->outbox.waiting >= FULL_PUBLICATIONS || c->outbox.waiting_bytes >= FULL_BYTES ||
            (c->link != NULL && tcp_link_unsent_bytes(c->link) >= FULL_BYTES);
@@ -197,11 +212,10 @@ void client_on_done(struct mqtt_client *c, uint64_t position)
     outbox_done(&c->outbox, position);
     c->settled++;
 }
-/* Once all inputs that come again are taken, and the broker has said whether it knows QoS 2: what a predecessor left is released. */
+/* Releases the QoS 2 outputs that a previous connection left at the broker, as soon as they can be identified. */
 static void client_recover(struct mqtt_client *c)
 {
-    bool has_taken_all = c->once.has_all_come && (!c->is_paused || client_has_many(c));
-    if (!has_taken_all || client_is_asking(c) || c->base.is_muted) return;
+    if (!client_is_recovery_due(c) || (c->is_paused && client_recovery_needs_inputs(c))) return;
     uint64_t position = 0;
     uint16_t id;
     while (outbox_next_id(&c->outbox, &position, &id)) {
@@ -465,7 +479,7 @@ void client_turn_end(struct mqtt_client *c)
         c->messages = 0;
         events->on_batch_end(self);
     }
-    if (c->once.is_recovering) client_recover(c);
+    client_recover(c);
     if (c->phase == CLIENT_UP && once_has_completed(&c->once) && !c->has_unnumbered && !c->mqtt.is_clean) c->base.unreleased_from = c->released + 1;
     client_flush(&c->base);
     c->is_ending_turn = false;
