@@ -116,6 +116,7 @@ static int apply_connector(struct client *client, const struct spec_item *item, 
     if (client_outcome(&answer) != EXIT_DONE) return refused(client, item, &answer);
     bool is_again = json_first(json_get(answer.json, "rolled_pipelines")) != NULL;
     report(client, "connector", item->name, is_update ? "updated" : is_again ? "tried again" : "up to date", &answer);
+    spec_item_warn_of_loss(item, answer.json);
     return client->options->wait > 0 ? connector_outcome(client, item, &answer) : EXIT_DONE;
 }
 
@@ -146,6 +147,14 @@ static int put_group(struct client *client, const struct spec_item *item, struct
     return call(client, HTTP_PUT, "/pipeline-groups/", item, answer);
 }
 
+/* A group stores the warnings of its last update. Its connectors may have changed since, so check it again. */
+static void print_current_warnings(struct client *client, const struct spec_item *item, const struct json *group)
+{
+    OWNED(client_answer) plan = { 0 };
+    bool is_checked = client_call(client, HTTP_POST, "/explain", item->body, &plan) == EXIT_DONE && plan.status == 200;
+    spec_item_print_diagnostics(item, json_get(is_checked ? plan.json : group, "diagnostics"), NULL);
+}
+
 static int apply_group(struct client *client, const struct spec_item *item, bool may_update)
 {
     OWNED(client_answer) answer = { 0 };
@@ -158,7 +167,8 @@ static int apply_group(struct client *client, const struct spec_item *item, bool
     bool is_updated = last_update(&answer) > before.update;
     bool is_rolled_back = is_updated && has_rolled_back(&answer);
     report(client, "group", item->name, is_rolled_back ? "rolled back" : is_updated ? "updated" : "up to date", &answer);
-    spec_item_print_diagnostics(item, json_get(answer.json, "diagnostics"), NULL);
+    if (answer.status == 200 && !is_updated) print_current_warnings(client, item, answer.json);
+    else spec_item_print_diagnostics(item, json_get(answer.json, "diagnostics"), NULL);
     if (is_updated && states_lost(answer.json) > before.states_lost)
         fprintf(stderr, "perun: group %s: what its windows and other operators remembered is lost in part; 'perun events' says why\n", item->name);
     return client->options->wait > 0 ? group_outcome(item->name, &answer, is_rolled_back) : EXIT_DONE;

@@ -132,6 +132,7 @@ static int diff_connector(struct client *client, const struct spec_item *item, c
     sum->changed_connectors += out.length > 0;
     printf("connector %s: %s%s\n%s", item->name, is_new ? "new" : out.length > 0 ? "changes" : "up to date",
            has_hidden(&there) && json_count(rolled) == 0 ? " (passwords are not compared)" : "", text_builder_cstr(&out));
+    spec_item_warn_of_loss(item, wanted);
     return EXIT_DONE;
 }
 

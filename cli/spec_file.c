@@ -222,6 +222,15 @@ void spec_item_print_diagnostics(const struct spec_item *item, const struct json
     }
 }
 
+void spec_item_warn_of_loss(const struct spec_item *item, const struct json *connector)
+{
+    if (strcmp(json_text_or(json_get(connector, "params"), "client", ""), "paho") != 0) return;
+    fflush(stdout);
+    fprintf(stderr, "%s: connector %s: warning W036: with `client: \"paho\"`, pipelines that read from this connector "
+            "can lose events when a worker fails (use `client: \"native\"` with an mqtt:// or mqtts:// listener)\n",
+            item->path, item->name);
+}
+
 void spec_item_print_refusal(const struct client *client, const struct spec_item *item, const struct client_answer *answer)
 {
     OWNED(text_builder) place = { 0 };

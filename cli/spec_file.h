@@ -27,6 +27,9 @@ MUST_CHECK int spec_file_read(struct spec_items *items, const char *path);
 /* False: two connectors or two groups have one name, so one would undo the other; that was printed. */
 bool spec_items_are_unique(const struct spec_items *items);
 void spec_items_free(struct spec_items *items);
+/* Warns on standard error if `connector`, the item as JSON, can lose events. The compiler's W036 is not enough,
+ * because changing a connector does not check the deployed programs again. */
+void spec_item_warn_of_loss(const struct spec_item *item, const struct json *connector);
 /* Its pipeline of this name; NULL: it has none. */
 const struct json *spec_find_pipeline(const struct json *spec, struct text name);
 /* Prints diagnostics of the API on standard error, each with the place that the user wrote: "hot.vpl:3:14: warning: ...". `pipeline`: that

@@ -366,6 +366,7 @@ struct connector_use {        /* a connector that some .from or .to names */
     struct text kind;
     LIST_OF(struct program_param) params;
     bool is_external;
+    bool has_loss_warning;    /* W036 is reported once per connector. */
 };
 
 struct named_arg {            /* of a call; see check_named_arguments */

@@ -556,6 +556,19 @@ void check_lateness(struct checker *c, struct stream_state *state, struct op *op
     else check_allowed_lateness(c, op->args.items[0].value, &state->stream->from);
 }
 
+/* The paho library acknowledges inputs before they are processed, so QoS 1 and 2 do not protect them from a crash. */
+static void check_source_client(struct checker *c, const struct program_from *from, struct position at)
+{
+    struct connector_use *use = &c->ast->uses.items[from->connector];
+    struct text client;
+    bool is_paho = check_use_param(c, from->connector, "client", &client) && text_is(client, "paho");
+    if (!is_paho || from->qos == 0 || use->has_loss_warning) return;
+    use->has_loss_warning = true;
+    report(c->front, W036, at, NULL,
+           "connector `%.*s`: `client: \"paho\"` acknowledges inputs on receipt, so a worker failure can lose events",
+           TEXT_ARGS(use->name));
+}
+
 void check_from(struct checker *c, struct stream_decl *stream)
 {
     bool has_topics;
@@ -573,6 +586,7 @@ void check_from(struct checker *c, struct stream_decl *stream)
             check_from_param(c, stream, arg);
     }
     if (!is_found) return;
+    check_source_client(c, &stream->from, connector->at);
     if (!has_arg(&stream->args, "sequence")) (void)check_use_param(c, stream->from.connector, "sequence", &stream->from.sequence);
     if (has_arg(&stream->args, "sequence") && stream->from.share.length > 0)
         report(c->front, E022, stream->source_at, "leave out `share` or `sequence`",

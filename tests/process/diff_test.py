@@ -230,6 +230,21 @@ def test_explain_says_that_it_does_not_know_the_connectors_of_the_file(single, t
         1, "perun: group plant is explained with the connectors of the cluster, not those of the files: apply new ones first")
 
 
+def test_the_paho_warning_follows_the_current_cluster_connector(single, tmp_path):
+    spec, program = write_specs(tmp_path, single), tmp_path / "hot.vpl"
+
+    def warnings(*arguments):
+        done = perun(single, *arguments)
+        assert done.returncode == 0, done
+        return done.stderr.count("W036")
+    for client, count in (("paho", 1), ("native", 0), ("paho", 1)):
+        change(spec, connector=lambda c: c["params"].update(client=client))
+        # Both the connector and the program that reads from it get a warning.
+        assert warnings("apply", "-f", spec) == warnings("diff", "-f", spec) == 2 * count
+        assert warnings("check", program, "--server", single.peer_urls[0]) == count
+        assert warnings("check", program, "--connectors", spec) == count
+
+
 def test_no_state_is_promised_where_replicas_change_together_with_a_connector(single, tmp_path):
     source = 'stream A = SensorReading.from(mq, topic: "in/0").partition_by(sensor).window(9).aggregate(n: count())'
     spec = write_specs(tmp_path, single)
