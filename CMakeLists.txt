@@ -109,7 +109,7 @@ endforeach()
 
 perun_library(worker_engine worker/engine common_vpl common_json)
 perun_library(coordinator_root coordinator coordinator_api coordinator_sessions raft_log worker_engine)
-perun_library(worker_connector worker/connector common_net Threads::Threads)
+perun_library(worker_connector worker/connector common_net common_json Threads::Threads)
 perun_library(worker_mqtt worker/mqtt worker_connector ${PAHO_LIBRARY})
 perun_library(worker_host worker/host worker_engine worker_mqtt common_json)
 perun_library(worker_agent worker/agent common_wire common_net)

@@ -495,6 +495,20 @@ static void print_limits(const struct simulation *s)
 }
 
 /* ---- the summary ---- */
+static void print_mismatches(const struct simulation *s)
+{
+    struct pipeline_mismatch found;
+    if (s->options->restart_every > 0) return;              /* the last pipeline has seen only a part of the input */
+    while (pipeline_next_mismatch(s->file.pipeline, &found)) {
+        OWNED(text_builder) line = { 0 };
+        text_append_format(&line, "`%.*s` accepted no message: it expects the type `%.*s` and received `%.*s` (",
+                           TEXT_ARGS(found.stream), TEXT_ARGS(found.expected), TEXT_ARGS(found.received));
+        program_append_type_fix(&line, found.stream, found.received);
+        screen_make_harmless(&line);
+        fprintf(stderr, "%s)\n", text_builder_cstr(&line));
+    }
+}
+
 static void print_summary(const struct simulation *s, uint64_t began_ns)
 {
     double seconds = (double)(clock_monotonic_ns() - began_ns) / 1e9;
@@ -502,6 +516,7 @@ static void print_summary(const struct simulation *s, uint64_t began_ns)
     print_unused(s, "rejected", &s->rejected);
     print_unused(s, "not taken", &s->unrouted);
     print_unused(s, "late", &s->late);
+    print_mismatches(s);
     print_limits(s);
     if (s->events > 0) missing_fields_print(&s->missing);
     if (s->checkpoint != NULL && s->events + s->bad_lines == 0) fprintf(stderr, "perun why: there is no event in %s\n", s->options->events);

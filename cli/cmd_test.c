@@ -323,6 +323,7 @@ static void run(struct test *test, const struct test_options *options, const str
     uint64_t began_ns = clock_monotonic_ns();
     int exit_code = simulate_apart(&arguments, as, &out, &said);
     test->seconds = (double)(clock_monotonic_ns() - began_ns) / 1e9;
+    if (!options->is_update) end_lines_alike(&out);         /* a raw payload may contain CR LF */
     if (exit_code != EXIT_DONE) add_said(&test->wrong, text_builder_view(&said));
     else if (judge(test, text_builder_view(&out), text_builder_view(&said), options->is_update)) add_reasons(&test->wrong, &arguments, as);
     for (int i = 0; i < arguments.count; i++) free(arguments.items[i]);

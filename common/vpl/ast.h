@@ -293,6 +293,7 @@ struct topic_piece {          /* literal, or an expression if not NULL */
 struct sink {                 /* what .to publishes */
     uint32_t connector;       /* index into ast.uses */
     LIST_OF(struct topic_piece) pieces;
+    struct expr *payload;     /* NULL: publish the event */
     uint8_t qos;
     bool is_retained;
 };

@@ -162,7 +162,7 @@ void check_connectors(struct checker *c);
 void check_unknown_connectors(struct checker *c);   /* W033, once for all of them */
 
 void check_unknown_param(struct checker *c, struct text of, struct name name, const struct suggest *suggest);       /* E037 */
-bool check_has_field(struct text text, const char *opening);       /* `opening`, a name and "}" stand in it */
+bool check_has_field(struct text text, const char *opening);       /* `opening` is followed by a field or a call */
 
 /* check_stream.c; of .from, .to and .log: check_connector.c */
 struct stream_state {         /* along the chain of one stream */

@@ -2,6 +2,7 @@
 #include "common/base/connector_params.h"
 #include "common/base/topic.h"
 #include "common/vpl/check.h"
+#include "common/vpl/parser.h"
 
 static bool check_use_param(const struct checker *c, uint32_t use, const char *param, struct text *value)
 {
@@ -92,34 +93,14 @@ bool check_has_field(struct text text, const char *opening)
         struct text rest = text_slice(text.data + i, text.length - i);
         if (!text_starts_with(rest, opening)) continue;
         size_t start = strlen(opening), end = start + name_length(text_slice(rest.data + start, rest.length - start));
-        if (end > start && end < rest.length && (rest.data[end] == '}' || rest.data[end] == '.')) return true;
+        if (end > start && end < rest.length && memchr("}.([ ", rest.data[end], 5) != NULL) return true;
     }
     return false;
 }
 
-/* `a.b.c` as an expression, NULL if it is none. */
-static struct expr *path_expr(struct checker *c, struct text path, struct position at)
-{
-    size_t length = name_length(path);
-    if (length == 0) return NULL;
-    struct expr *name = arena_zalloc(&c->front->arena, sizeof *name);
-    *name = (struct expr){ .kind = EXPR_NAME, .at = at, .name = text_slice(path.data, length) };
-    struct expr *access = arena_zalloc(&c->front->arena, sizeof *access);
-    *access = (struct expr){ .kind = EXPR_ACCESS, .at = at };
-    PUSH(c->front, &access->operands, name);
-    for (path = text_slice(path.data + length, path.length - length); path.length > 0;) {
-        length = path.data[0] == '.' ? name_length(text_slice(path.data + 1, path.length - 1)) : 0;
-        if (length == 0) return NULL;
-        struct suffix suffix = { .kind = SUFFIX_MEMBER, .name = { .text = text_slice(path.data + 1, length), .at = at } };
-        PUSH(c->front, &access->suffixes, suffix);
-        path = text_slice(path.data + 1 + length, path.length - 1 - length);
-    }
-    return access->suffixes.count == 0 ? name : access;
-}
-
 static bool bad_template(struct checker *c, struct position at)
 {
-    report(c->front, E033, at, "`${field}` or `${a.b}`; `$$` is a `$`", "bad topic");
+    report(c->front, E033, at, "`${field}` or `${topic(1)}`; `$$` is a `$`", "bad topic");
     return false;
 }
 
@@ -130,20 +111,22 @@ static void push_literal(struct checker *c, struct sink *sink, const struct text
     PUSH(c->front, &sink->pieces, piece);
 }
 
-/* Behind "${": the path up to "}"; *length is what it took. */
+/* Adds the placeholder whose expression starts at `rest`. Sets *length to the bytes consumed, including the "}". */
 static bool push_hole(struct checker *c, struct scope *scope, struct text rest, struct position at, struct sink *sink, size_t *length)
 {
-    const char *close = rest.length == 0 ? NULL : memchr(rest.data, '}', rest.length);
-    if (close == NULL) return bad_template(c, at);
-    *length = (size_t)(close - rest.data) + 1;
-    struct topic_piece piece = { .expr = path_expr(c, text_slice(rest.data, *length - 1), at) };
-    if (piece.expr == NULL) return bad_template(c, at);
+    struct tokens tokens;
+    *length = lexer_run_placeholder(c->front, rest, at, &tokens);
+    if (*length == 0 || tokens.items[0].kind == TOKEN_BRACE_CLOSE) return bad_template(c, at);
+    struct topic_piece piece = { .expr = parser_run_placeholder(c->front, c->ast, tokens) };
+    if (piece.expr == NULL) return false;
+    if (piece.expr->kind == EXPR_ARRAY || piece.expr->kind == EXPR_RANGE || piece.expr->kind == EXPR_MAP)
+        report(c->front, E033, at, "insert a string, number or bool", "bad topic: `${...}` is an array or a map");
     check_expr(c, scope, piece.expr);
     PUSH(c->front, &sink->pieces, piece);
     return true;
 }
 
-/* Splits `text${path}text`; E033 if malformed. Paths are checked in `scope`. */
+/* Splits `text${expression}text`; E033 if malformed. Expressions are checked in `scope`. */
 static bool check_template(struct checker *c, struct scope *scope, struct text text, struct position at, struct sink *sink)
 {
     OWNED(text_builder) literal = { 0 };
@@ -601,7 +584,7 @@ void check_from(struct checker *c, struct stream_decl *stream)
 
 /* ---- .to ------------------------------------------------------------------------------------------------------------ */
 
-static const char *const to_params[] = { "topic", "qos", "retain" };
+static const char *const to_params[] = { "topic", "qos", "retain", "payload" };
 
 static bool is_good_topic(const struct sink *sink)
 {
@@ -624,6 +607,9 @@ static void check_to_param(struct checker *c, struct stream_state *state, struct
         (void)check_param_qos(c, arg, &op->sink.qos);
     } else if (text_is(arg->name.text, "retain")) {
         (void)check_param_bool(c, arg, &op->sink.is_retained);
+    } else if (text_is(arg->name.text, "payload")) {
+        op->sink.payload = arg->value;
+        check_expr(c, &state->scope, arg->value);
     } else {
         unknown_param(c, "to", arg->name, to_params, ARRAY_COUNT(to_params));
     }

@@ -263,6 +263,7 @@ static void emit_sink(struct emitter *e, const struct sink *sink, struct program
     }
     *out = (struct program_sink){ .connector = sink->connector, .pieces = pieces, .pieces_count = sink->pieces.count, .qos = sink->qos,
                                   .is_retained = sink->is_retained };
+    if (sink->payload != NULL) out->payload = emit_argument(e, sink->payload);
 }
 
 static void emit_value(struct emitter *e, const struct expr *value, struct program_operator *out)

@@ -36,11 +36,21 @@ static bool is_spent(const struct graph *graph)
 
 /* ---- what is published ---------------------------------------------------------------------------------------------- */
 
-static bool sets_type(const struct program_operator *op)
+static const struct program_item *type_item(const struct program_operator *op)
 {
     for (uint32_t i = 0; i < op->items_count; i++)
-        if (text_is(op->items[i].name, "event_type")) return true;
-    return false;
+        if (text_is(op->items[i].name, "event_type")) return &op->items[i];
+    return NULL;
+}
+
+/* The type of the events that `op` builds. Empty if an `event_type` item computes it at run time. */
+static struct text built_type(const struct program *program, const struct program_operator *op)
+{
+    const struct program_item *item = type_item(op);
+    if (item == NULL) return op->type;
+    if (item->code.count != 2 || program->instructions[item->code.start].opcode != OP_CONSTANT) return TEXT("");
+    const struct constant *value = &program->constants[program->instructions[item->code.start].a];
+    return value->kind == CONSTANT_STRING ? value->string : TEXT("");
 }
 
 struct types {                /* as the payload names them; an empty one: any, because originals may name another one or none */
@@ -59,7 +69,7 @@ static void add_emitted(const struct program *program, struct program_code code,
 {
     for (uint32_t i = code.start; i < code.start + code.count; i++) {
         const struct instruction *in = &program->instructions[i];
-        if (in->opcode == OP_EMIT) add_type(types, sets_type(&program->emits[in->a]) ? TEXT("") : program->emits[in->a].type);
+        if (in->opcode == OP_EMIT) add_type(types, built_type(program, &program->emits[in->a]));
         if (in->opcode != OP_CALL || has_called[in->a]) continue;
         has_called[in->a] = true;
         add_emitted(program, program->functions[in->a].code, has_called, types);
@@ -73,35 +83,51 @@ static void add_processed(const struct program *program, const struct program_op
     free(has_called);
 }
 
-/* The types that events can have in front of an operator. */
-static void add_types_before(const struct program *program, const struct program_stream *stream, uint32_t operators_count, struct types *types)
+struct type_walk {
+    struct graph *graph;
+    const struct program *program;
+    struct types types;
+    bool is_visited[LIMIT_VPL_STREAMS_MAX][2];                /* by stream and by `is_built` */
+};
+
+/* Adds the types that events can have before operator `at`. `is_built`: a later `select` writes out the type. */
+static void add_types_before(struct type_walk *walk, const struct program_stream *stream, uint32_t at, bool is_built)
 {
-    bool is_built = false;
-    for (;;) {
-        for (uint32_t i = operators_count; i > 0; i--) {
-            const struct program_operator *op = &stream->operators[i - 1];
-            if (op->kind == OPERATOR_PROCESS) {
-                add_processed(program, op, types);
-                return;
-            }
-            bool has_window = op->kind == OPERATOR_WINDOW && op->window->has_aggregate;
-            bool is_new = op->kind == OPERATOR_EMIT || op->kind == OPERATOR_MATCH || op->kind == OPERATOR_JOIN || op->kind == OPERATOR_TIMER || has_window;
-            if (!is_new && op->kind != OPERATOR_SELECT) continue;
-            if (sets_type(op) || is_new) {
-                add_type(types, sets_type(op) ? TEXT("") : op->type);
-                return;
-            }
-            is_built = true;
-        }
-        const struct program_input *input = &stream->inputs[0];
-        bool is_only_one = stream->inputs_count - stream->tables_count == 1;
-        if (!is_only_one || input->kind != PROGRAM_INPUT_STREAM) {
-            add_type(types, is_only_one && is_built ? program->types[input->type].name : TEXT(""));
+    const struct program *program = walk->program;
+    while (at > 0) {
+        const struct program_operator *op = &stream->operators[--at];
+        if (op->kind == OPERATOR_PROCESS) {
+            add_processed(program, op, &walk->types);
             return;
         }
-        stream = &program->streams[input->stream];
-        operators_count = stream->operators_count;
+        bool is_new = op->kind == OPERATOR_EMIT || op->kind == OPERATOR_MATCH || op->kind == OPERATOR_JOIN
+            || op->kind == OPERATOR_TIMER || (op->kind == OPERATOR_WINDOW && op->window->has_aggregate);
+        if (is_new || (op->kind == OPERATOR_SELECT && type_item(op) != NULL)) {
+            add_type(&walk->types, built_type(program, op));
+            return;
+        }
+        is_built |= op->kind == OPERATOR_SELECT;
     }
+    for (uint32_t i = 0; i < stream->inputs_count - stream->tables_count && !is_spent(walk->graph); i++) {
+        const struct program_input *input = &stream->inputs[i];
+        walk->graph->steps++;
+        if (input->kind != PROGRAM_INPUT_STREAM) {
+            add_type(&walk->types, is_built ? program->types[input->type].name : TEXT(""));
+        } else if (!walk->is_visited[input->stream][is_built]) {
+            const struct program_stream *upstream = &program->streams[input->stream];
+            walk->is_visited[input->stream][is_built] = true;
+            add_types_before(walk, upstream, upstream->operators_count, is_built);
+        }
+    }
+}
+
+/* The types that the `.to` at index `at` publishes. The caller frees the items. */
+static struct types types_of_sink(struct graph *graph, const struct node *node, uint32_t at)
+{
+    struct type_walk walk = { .graph = graph, .program = graph->programs[node->program] };
+    if (node->stream->operators[at].sink.payload.code.count > 0) add_type(&walk.types, TEXT(""));
+    else add_types_before(&walk, node->stream, at, false);
+    return walk.types;
 }
 
 /* A filter for all topics that a template can give: an inserted text never has a `/`, so its level may be anything. */
@@ -179,6 +205,18 @@ struct publication {
     struct text type;         /* empty: any */
 };
 
+/* True if the broker can deliver the publication to `input`, whatever its type. */
+static bool receives(const struct program *program, const struct program_input *input, const struct publication *sent)
+{
+    return input->kind == PROGRAM_INPUT_FROM && topic_filters_meet(input->from.topic, sent->filter)
+        && is_same_broker(&program->connectors[input->from.connector], sent->connector);
+}
+
+static bool has_default_typing(const struct program_from *from)
+{
+    return from->naming == PROGRAM_NAMED_AS_USUAL && !from->is_value;
+}
+
 /* Sources of this type that take it; *has_come: a subscription of the program receives it, whatever its type. */
 static bool add_sources(struct graph *graph, uint32_t program, const struct program_type *type, const struct publication *sent,
                         struct takers *takers, bool *has_come)
@@ -188,10 +226,9 @@ static bool add_sources(struct graph *graph, uint32_t program, const struct prog
     graph->steps += type->feeds_count;
     for (uint32_t i = 0; i < type->feeds_count; i++) {
         const struct program_input *input = &p->streams[type->feeds[i].stream].inputs[type->feeds[i].input];
-        if (input->kind != PROGRAM_INPUT_FROM || !topic_filters_meet(input->from.topic, sent->filter)) continue;
-        if (!is_same_broker(&p->connectors[input->from.connector], sent->connector)) continue;
+        if (!receives(p, input, sent)) continue;
         *has_come = true;
-        if (!is_type && input->from.naming == PROGRAM_NAMED_AS_USUAL && !input->from.is_value) continue;
+        if (!is_type && has_default_typing(&input->from)) continue;
         is_taken = true;
         add_taker(takers, graph->first[program] + type->feeds[i].stream);
     }
@@ -217,8 +254,7 @@ static struct takers takers_of_sink(struct graph *graph, const struct node *node
     OWNED(text_builder) filter = { 0 };
     const struct program *program = graph->programs[node->program];
     append_filter(&filter, sink);
-    struct types types = { 0 };
-    add_types_before(program, node->stream, at, &types);
+    struct types types = types_of_sink(graph, node, at);
     for (uint32_t i = 0; sink->pieces_count > 0 && i < types.count; i++) {
         struct publication sent = { .connector = &program->connectors[sink->connector], .filter = text_builder_view(&filter),
                                     .type = types.items[i] };
@@ -309,15 +345,151 @@ static struct graph graph_of(const struct program *const *programs, uint32_t cou
     return graph;
 }
 
+static void graph_free(struct graph *graph)
+{
+    for (uint32_t i = 0; i < graph->nodes_count; i++) free(graph->nodes[i].takers);
+    free(graph->nodes);
+    free(graph->first);
+}
+
 uint32_t feedback_find(const struct program *const *programs, uint32_t own_count, uint32_t programs_count, struct feedback *out, uint32_t max)
 {
     struct graph graph = graph_of(programs, programs_count);
     uint32_t *open = mem_zalloc_array(graph.nodes_count + 1, sizeof *open), found = 0;
     uint32_t end = own_count < programs_count ? graph.first[own_count] : graph.nodes_count;
     for (uint32_t i = 0; i < end && found < max && !is_spent(&graph); i++) found += comes_back(&graph, i, open, &out[found]);
-    for (uint32_t i = 0; i < graph.nodes_count; i++) free(graph.nodes[i].takers);
-    free(graph.nodes);
-    free(graph.first);
+    graph_free(&graph);
     free(open);
     return found;
+}
+
+/* ---- type mismatches -------------------------------------------------------------------------------------------- */
+
+struct output {               /* one known type of one sink */
+    uint32_t node;
+    const struct program_sink *sink;
+    struct publication sent;
+    struct output *next;
+};
+
+struct mismatch_search {
+    struct graph graph;
+    uint32_t own_count;
+    struct arena arena;
+    struct output *outputs, **outputs_end;    /* in node order, so those of the own programs come first */
+    uint32_t *open;           /* work list for leads_to */
+};
+
+/* An output counts as this many steps, so that the step limit also bounds memory. */
+#define STEPS_PER_OUTPUT 32u
+
+static void add_outputs(struct mismatch_search *search, uint32_t index, uint32_t at)
+{
+    const struct node *node = &search->graph.nodes[index];
+    const struct program_sink *sink = &node->stream->operators[at].sink;
+    struct publication sent = { .connector = &search->graph.programs[node->program]->connectors[sink->connector] };
+    struct types types = types_of_sink(&search->graph, node, at);
+    OWNED(text_builder) filter = { 0 };
+    append_filter(&filter, sink);
+    sent.filter = arena_text(&search->arena, text_builder_view(&filter));
+    for (uint32_t i = 0; i < types.count && !is_spent(&search->graph); i++) {
+        sent.type = types.items[i];
+        if (sent.type.length == 0) continue;
+        struct output *output = arena_alloc(&search->arena, sizeof *output);
+        *output = (struct output){ .node = index, .sink = sink, .sent = sent };
+        *search->outputs_end = output;
+        search->outputs_end = &output->next;
+        search->graph.steps += STEPS_PER_OUTPUT;
+    }
+    free(types.items);
+}
+
+/* True if a stream of `program` reads the publication under its own type name. */
+static bool reads_by_name(struct graph *graph, const struct program *program, const struct publication *sent)
+{
+    graph->steps += program->types_count;
+    for (const struct program_type *type = program->types; type < program->types + program->types_count; type++) {
+        for (uint32_t i = 0; i < type->feeds_count && text_equal(type->name, sent->type); i++, graph->steps++) {
+            const struct program_input *input = &program->streams[type->feeds[i].stream].inputs[type->feeds[i].input];
+            if (input->kind == PROGRAM_INPUT_TYPE || receives(program, input, sent)) return true;
+        }
+    }
+    return false;
+}
+
+/* The first output that reaches the source of `reader` and that no stream of its program reads by name, or NULL. */
+static const struct output *find_ignored(struct mismatch_search *search, const struct node *reader)
+{
+    struct graph *graph = &search->graph;
+    const struct program *program = graph->programs[reader->program];
+    for (const struct output *o = search->outputs; o != NULL && !is_spent(graph); o = o->next, graph->steps++) {
+        uint32_t producer = graph->nodes[o->node].program;
+        if (reader->program >= search->own_count && producer >= search->own_count) break;
+        if (producer == reader->program && graph->programs_count > 1) continue;
+        if (receives(program, reader->stream->inputs, &o->sent) && !reads_by_name(graph, program, &o->sent)) return o;
+    }
+    return NULL;
+}
+
+/* True if the source depends on typed routing: its type has a known producer, or the type prevents a feedback loop.
+ * Also true if the step limit leaves the question open. */
+static bool needs_its_type(struct mismatch_search *search, uint32_t reader)
+{
+    struct graph *graph = &search->graph;
+    const struct program *program = graph->programs[graph->nodes[reader].program];
+    const struct program_input *input = graph->nodes[reader].stream->inputs;
+    for (uint32_t i = 0; i < graph->nodes_count; i++, graph->steps++) graph->nodes[i].seen = 0;
+    for (const struct output *o = search->outputs; o != NULL && !is_spent(graph); o = o->next, graph->steps++) {
+        if (!receives(program, input, &o->sent)) continue;
+        if (text_equal(o->sent.type, program->types[input->type].name)) return true;
+        if (leads_to(graph, reader, o->node, search->open)) return true;
+    }
+    return is_spent(graph);
+}
+
+static bool find_mismatch(struct mismatch_search *search, uint32_t index, struct feedback_mismatch *out)
+{
+    const struct node *reader = &search->graph.nodes[index];
+    const struct program_input *input = reader->stream->inputs;
+    if (input->kind != PROGRAM_INPUT_FROM || !has_default_typing(&input->from)) return false;
+    const struct output *ignored = find_ignored(search, reader);
+    if (ignored == NULL || needs_its_type(search, index)) return false;
+    const struct node *producer = &search->graph.nodes[ignored->node];
+    *out = (struct feedback_mismatch){
+        .link = { .program = producer->program, .stream = producer->stream, .sink = ignored->sink,
+                  .taker = reader->stream, .taker_program = reader->program },
+        .published = ignored->sent.type,
+        .expected = search->graph.programs[reader->program]->types[input->type].name,
+    };
+    return true;
+}
+
+uint32_t feedback_find_mismatches(const struct program *const *programs, uint32_t own_count, uint32_t programs_count,
+                                  struct feedback_mismatch *out, uint32_t max)
+{
+    struct mismatch_search search = { .graph = graph_of(programs, programs_count), .own_count = own_count };
+    struct graph *graph = &search.graph;
+    uint32_t found = 0;
+    search.outputs_end = &search.outputs;
+    search.open = arena_alloc(&search.arena, (graph->nodes_count + 1) * sizeof *search.open);
+    for (uint32_t i = 0; i < graph->nodes_count; i++) {
+        const struct program_stream *stream = graph->nodes[i].stream;
+        for (uint32_t at = 0; at < stream->operators_count && !is_spent(graph); at++)
+            if (stream->operators[at].kind == OPERATOR_TO && stream->operators[at].sink.pieces_count > 0)
+                add_outputs(&search, i, at);
+    }
+    for (uint32_t i = 0; i < graph->nodes_count && found < max; i++) found += find_mismatch(&search, i, &out[found]);
+    graph_free(graph);
+    arena_free(&search.arena);
+    return found;
+}
+
+void feedback_describe_mismatch(const struct feedback_mismatch *found, const char *reader_place,
+                                const char *producer_place, struct text_builder *message, struct text_builder *hint)
+{
+    struct text reader = found->link.taker->name;
+    text_append_format(message, "`%.*s`%s ignores the output of `%.*s`%s: its event_type is `%.*s`, not `%.*s`",
+                       TEXT_ARGS(reader), reader_place, TEXT_ARGS(found->link.stream->name), producer_place,
+                       TEXT_ARGS(found->published), TEXT_ARGS(found->expected));
+    program_append_type_fix(hint, reader, found->published);
 }

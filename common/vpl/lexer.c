@@ -64,7 +64,7 @@ void lexer_skip(struct lexer *lexer, size_t length)
 {
     lexer->at += length;
     lexer->position.column += (uint32_t)length;
-    if (lexer->front->seams.count > 0) cross_seams(lexer);
+    if (lexer->seam < lexer->front->seams.count) cross_seams(lexer);
 }
 
 void lexer_advance(struct lexer *lexer)
@@ -80,7 +80,7 @@ void lexer_advance(struct lexer *lexer)
         lexer->at += length == 0 ? 1 : length;
         lexer->position.column++;
     }
-    if (lexer->front->seams.count > 0) cross_seams(lexer);
+    if (lexer->seam < lexer->front->seams.count) cross_seams(lexer);
 }
 
 /* Comments and strings must be UTF-8 too, so this looks at everything once before the tokens; one report per broken run. */
@@ -477,4 +477,24 @@ struct tokens lexer_run(struct front *front)
     }
     push(&lexer, (struct token){ .kind = TOKEN_END, .is_first = true, .at = lexer.position });
     return lexer.out;
+}
+
+size_t lexer_run_placeholder(struct front *front, struct text text, struct position at, struct tokens *out)
+{
+    /* The text is not a part of front->source, so no seam applies to it. */
+    struct lexer lexer = { .front = front, .at = text.data, .end = text.data + text.length, .line = text.data,
+                           .position = at, .seam = front->seams.count };
+    for (uint32_t depth = 1; depth > 0;) {
+        struct token token = { .at = at };
+        skip_blanks(&lexer);
+        if (lexer.at == lexer.end) return 0;
+        lexer.position = at;
+        if (!lex_token(&lexer, &token)) continue;
+        depth += token.kind == TOKEN_BRACE_OPEN;
+        depth -= token.kind == TOKEN_BRACE_CLOSE;
+        push(&lexer, token);
+    }
+    push(&lexer, (struct token){ .kind = TOKEN_END, .at = at });
+    *out = lexer.out;
+    return (size_t)(lexer.at - text.data);
 }

@@ -50,6 +50,9 @@ struct lexer {
 
 /* Reports E014 to E017, E094, W018, W019. Always gives tokens: what is wrong is replaced by something plausible or left out. */
 struct tokens lexer_run(struct front *front);
+/* Tokenizes `text`, the part of a string after "${", through the matching "}". Every token gets the position `at`.
+ * Returns the number of bytes consumed, or 0 if the "}" is missing. */
+size_t lexer_run_placeholder(struct front *front, struct text text, struct position at, struct tokens *out);
 /* "`->`", "name", "end of text", ... for messages. */
 const char *token_kind_text(enum token_kind kind);
 

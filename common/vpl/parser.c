@@ -80,10 +80,19 @@ static bool is_unit(struct text word)
     return false;
 }
 
+static bool ends_inside_placeholder(const struct token *token)
+{
+    const char *text = token->text.data;
+    for (size_t i = token->text.length; token->kind == TOKEN_STRING && i >= 2 && text[i - 1] != '}'; i--)
+        if (text[i - 2] == '$' && text[i - 1] == '{') return true;
+    return false;
+}
+
 /* What was probably meant, where another language has other words. */
 static const char *usual_hint(const struct parser *p, const struct token *token)
 {
     bool is_twice = p->at > 0 && token[-1].kind == token->kind, is_in_list = p->bracket != NULL && p->bracket->kind == TOKEN_PAREN_OPEN;
+    if (p->at > 0 && ends_inside_placeholder(&token[-1])) return "inside `${...}`, write a quote as `\\\"`";
     switch (token->kind) {
     case TOKEN_IS: return p->bracket == NULL ? NULL : "compare with `==`, name a value with `name: value`";
     case TOKEN_AND: return is_twice ? "write `and`" : NULL;
@@ -255,4 +264,11 @@ struct ast *parser_run(struct front *front, struct tokens tokens)
     }
     fingerprint_streams(front, &statements);
     return p.ast;
+}
+
+struct expr *parser_run_placeholder(struct front *front, struct ast *ast, struct tokens tokens)
+{
+    struct parser p = { .front = front, .ast = ast, .tokens = tokens, .brackets = 1 };
+    struct expr *expr = parse_expr(&p);
+    return expr != NULL && parser_expect(&p, TOKEN_BRACE_CLOSE, "`${...}` contains one expression") ? expr : NULL;
 }

@@ -7,6 +7,8 @@
 
 /* Reports syntax errors, limits of the text, and E090 for constructs that are read but not built. */
 struct ast *parser_run(struct front *front, struct tokens tokens);
+/* Parses the tokens from lexer_run_placeholder as one expression. Returns NULL after reporting a syntax error. */
+struct expr *parser_run_placeholder(struct front *front, struct ast *ast, struct tokens tokens);
 
 struct bracket {              /* an open one; lives with the function that closes it */
     struct position at;

@@ -1,5 +1,7 @@
 #include "common/vpl/program.h"
 
+#include <ctype.h>
+
 #include "common/base/mem.h"
 #include "common/base/topic.h"
 #include "common/vpl/check.h"
@@ -31,6 +33,18 @@ static void warn_of_feedback(struct front *front, const struct ast *ast, const s
     }
 }
 
+static void warn_of_mismatches(struct front *front, const struct ast *ast, const struct program *program)
+{
+    struct feedback_mismatch found[LIMIT_VPL_DIAGNOSTICS_MAX];
+    uint32_t count = feedback_find_mismatches(&program, 1, 1, found, ARRAY_COUNT(found));
+    for (uint32_t i = 0; i < count; i++) {
+        OWNED(text_builder) message = { 0 }, hint = { 0 };
+        struct position at = ast->streams.items[found[i].link.taker - program->streams]->step.source.at;
+        feedback_describe_mismatch(&found[i], "", "", &message, &hint);
+        report(front, W042, at, front_format(front, "%s", text_builder_cstr(&hint)), "%s", text_builder_cstr(&message));
+    }
+}
+
 static struct program *compile(struct front *front)
 {
     if (front->source.length > LIMIT_VPL_SOURCE_BYTES_MAX) {
@@ -43,6 +57,7 @@ static struct program *compile(struct front *front)
     if (front->errors > 0) return NULL;
     struct program *program = emit_run(front, ast);
     warn_of_feedback(front, ast, program);
+    warn_of_mismatches(front, ast, program);
     return program;
 }
 
@@ -76,6 +91,15 @@ bool program_remembers(const struct program_stream *stream)
         }
     }
     return false;
+}
+
+void program_append_type_fix(struct text_builder *out, struct text stream, struct text type)
+{
+    bool is_name = type.length > 0 && !isdigit((unsigned char)type.data[0]);
+    for (size_t i = 0; i < type.length; i++) is_name &= isalnum((unsigned char)type.data[i]) || type.data[i] == '_';
+    text_append_format(out, "in `%.*s`, ", TEXT_ARGS(stream));
+    if (is_name) text_append_format(out, "write `%.*s.from(...)`, or ", TEXT_ARGS(type));
+    text_append_cstr(out, "set `type: null` in `.from` to accept every type");
 }
 
 const char *opcode_name(enum opcode opcode)

@@ -191,7 +191,7 @@ struct program_item {         /* of select, emit, print */
     uint32_t path;            /* the item is just this path (code says the same), or NONE */
 };
 
-/* Text with `${path}`: pieces in order, a literal or an expression. A plain topic is one literal. */
+/* Text with `${expression}`: pieces in order, a literal or an expression. A plain topic is one literal. */
 struct program_piece {
     struct text literal;      /* used if code.count is 0 */
     struct program_code code;
@@ -202,6 +202,7 @@ struct program_sink {         /* 6.3; connector defaults are already applied */
     uint32_t connector;       /* index into connectors */
     const struct program_piece *pieces;
     uint32_t pieces_count;    /* 0: the connector's kind has no topics */
+    struct program_argument payload;          /* code.count 0: publish the event */
     uint8_t qos;
     bool is_retained;
     uint32_t line;            /* of the operator */
@@ -609,6 +610,9 @@ struct program_subscription {                                 /* what a broker i
 /* Brokers may send a message once for each subscription that matches it, so what one brings no other asks for. The caller frees the result. */
 struct program_subscription *program_subscriptions(const struct program *program, uint32_t *count);
 bool program_subscription_brings(const struct program_subscription *subscription, const struct program_from *from);
+
+/* Appends advice on how to make the source of `stream` accept messages of `type`. */
+void program_append_type_fix(struct text_builder *out, struct text stream, struct text type);
 
 const char *opcode_name(enum opcode opcode);
 const char *builtin_name(enum builtin builtin);

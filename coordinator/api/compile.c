@@ -72,17 +72,47 @@ static void add_group(struct field_of_view *view, struct compile_cache *cache, c
     }
 }
 
+static void append_pipeline(struct text_builder *out, const struct spec *spec, const struct field_of_view *view,
+                            uint32_t program)
+{
+    const struct other *other = program < view->own_count ? NULL : &view->others[program - view->own_count];
+    if (other == NULL) text_append_format(out, "pipeline %s", spec->pipelines.items[program].name);
+    else text_append_format(out, "pipeline %s/%s", other->group, other->pipeline);
+}
+
 static void put_warning(struct json_writer *w, const struct spec *spec, const struct field_of_view *view, const struct feedback *found)
 {
     OWNED(text_builder) message = { 0 };
     text_append_format(&message, "what `%.*s` publishes here comes back to it through ", TEXT_ARGS(found->stream->name));
-    const struct other *other = found->taker_program < view->own_count ? NULL : &view->others[found->taker_program - view->own_count];
-    if (other == NULL) text_append_format(&message, "pipeline %s", spec->pipelines.items[found->taker_program].name);
-    else text_append_format(&message, "pipeline %s/%s", other->group, other->pipeline);
+    append_pipeline(&message, spec, view, found->taker_program);
     /* As if all of them were one program. */
     struct diag warning = { .severity = DIAG_WARNING, .code = "W040", .line = found->sink->line, .column = found->sink->column,
                             .message = message.data, .hint = (char[]){ "publish to a topic that none of them takes" } };
     json_put_diag(w, &warning, "pipeline", spec->pipelines.items[found->program].name);
+}
+
+/* Writes W042 at the reader if it is in this group, otherwise at the producer's sink. */
+static void put_mismatch(struct json_writer *w, const struct spec *spec, const struct field_of_view *view,
+                         const struct feedback_mismatch *found)
+{
+    OWNED(text_builder) place = { 0 }, message = { 0 }, hint = { 0 };
+    const struct feedback *link = &found->link;
+    bool is_reader = link->taker_program < view->own_count;
+    uint32_t own = is_reader ? link->taker_program : link->program;
+    text_append_cstr(&place, " in ");
+    append_pipeline(&place, spec, view, is_reader ? link->program : link->taker_program);
+    feedback_describe_mismatch(found, is_reader ? "" : place.data, is_reader ? place.data : "", &message, &hint);
+    struct diag warning = { .severity = DIAG_WARNING, .code = "W042", .message = message.data, .hint = hint.data,
+                            .line = is_reader ? link->taker->head.line : link->sink->line,
+                            .column = is_reader ? link->taker->head.column : link->sink->column };
+    json_put_diag(w, &warning, "pipeline", spec->pipelines.items[own].name);
+}
+
+static void put_mismatches(struct json_writer *w, const struct spec *spec, const struct field_of_view *view)
+{
+    struct feedback_mismatch found[LIMIT_VPL_DIAGNOSTICS_MAX];
+    uint32_t count = feedback_find_mismatches(view->programs, view->own_count, view->count, found, ARRAY_COUNT(found));
+    for (uint32_t i = 0; i < count; i++) put_mismatch(w, spec, view, &found[i]);
 }
 
 /* A program that feeds itself alone was told so when it was compiled. */
@@ -110,6 +140,7 @@ static void put_feedback(struct json_writer *w, struct compile_cache *cache, con
         const struct group *group = entry->value;
         if (strcmp(group->name, spec->name) != 0) add_group(&view, cache, group, options);
     }
+    if (view.count > 1) put_mismatches(w, spec, &view);
     uint32_t count = view.count == 1 ? 0 : feedback_find(view.programs, view.own_count, view.count, found, ARRAY_COUNT(found));
     for (uint32_t i = 0; i < count; i++)
         if (!is_told(view.programs[found[i].program], &found[i])) put_warning(w, spec, &view, &found[i]);

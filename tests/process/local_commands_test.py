@@ -1,5 +1,6 @@
 """Section 8.2 of docs/api.md and 6.6 of docs/vpl.md: perun check, simulate and run as their users see them - files, pipes, terminals, signals."""
 import errno
+import http.server
 import json
 import os
 import pty
@@ -526,6 +527,43 @@ stream Next = E.emit(x: x).to(Mq, topic: "next")
     running.signal(signal.SIGINT)
     assert running.wait(20) == 0
     listener.close()
+
+
+@pytest.mark.parametrize("client", ["native", "paho"])
+def test_every_sink_publishes_the_exact_payload(tmp_path, broker, client):
+    requests = []
+
+    class Hook(http.server.BaseHTTPRequestHandler):
+        def do_POST(self):
+            requests.append((self.rfile.read(int(self.headers["content-length"])), self.headers["content-type"]))
+            self.send_response(204)
+            self.end_headers()
+
+    broker.start()
+    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Hook)
+    threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
+    program = f"""connector Mq = mqtt(host: "127.0.0.1", port: {broker.port}, client: "{client}")
+connector Hook = http(url: "http://127.0.0.1:{server.server_port}/")
+connector File = file(path: "out.txt")
+connector Out = console()
+stream S = E.from(Mq, topic: "in/+").to(Mq, topic: "set/${{topic(1)}}", payload: v)
+    .to(Hook, payload: v).to(File, payload: v).to(Out, payload: v)"""
+    listener = Listener(broker, ["set/#"])
+    running = Process("run", [binary(), "run", "--workdir", str(tmp_path), "-c", program], tmp_path).start()
+    running.wait_line("running", 60)
+    for value in "", "ON", "too hot\nin hall 2", {"open": True}, 31:
+        listener.client.publish("in/fan", json.dumps({"v": value}), qos=1).wait_for_publish(10)
+    wait_until(lambda: len(listener.got) == len(requests) == 5, 60, "five outputs at each sink")
+    running.wait_line("in hall 2", 60)
+    running.signal(signal.SIGINT)
+    assert running.wait(20) == 0
+    listener.close()
+    server.shutdown()
+    server.server_close()
+    expected = [b"", b"ON", b"too hot\nin hall 2", b'{"open":true}', b"31"]
+    assert [message[:2] for message in listener.got] == [("set/fan", payload) for payload in expected]
+    assert requests == list(zip(expected, ["text/plain; charset=utf-8"] * 3 + ["application/json"] * 2))
+    assert (tmp_path / "out.txt").read_bytes() == b"\n".join(expected) + b"\n"
 
 
 def test_run_says_which_events_came_late_and_takes_none_from_the_future(tmp_path, broker):

@@ -31,7 +31,7 @@ LAYERS = {
                     "common/base"],
     "worker/engine": ["common/vpl", "common/json", "common/base"],
     "worker/agent": ["common/wire", "common/net", "common/json", "common/base"],
-    "worker/connector": ["common/net", "common/base"],
+    "worker/connector": ["common/net", "common/json", "common/base"],
     "worker/mqtt": ["worker/connector", "common/net", "common/base"],
     "worker/host": ["worker/mqtt", "worker/connector", "worker/engine", "common/vpl", "common/net", "common/json", "common/base"],
     "worker/api": ["worker/host", "worker/engine", "common/vpl", "common/net", "common/json", "common/base"],

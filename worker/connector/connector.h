@@ -196,3 +196,6 @@ struct connection {                      /* first member of what a class opens *
 extern const struct connection_class http_class;
 extern const struct connection_class console_class;
 extern const struct connection_class file_class;
+
+/* False if an output is plain text, such as the result of `payload: "ON"`. Scans the whole payload. */
+bool connector_payload_is_json(struct bytes payload);

@@ -1,4 +1,4 @@
-/* Sinks of local runs: standard output and a file, one JSON object per line. What a batch produced is written with one call at its
+/* Sinks of local runs: standard output and a file, one output per line. What a batch produced is written with one call at its
  * end; that may block on a full pipe, which is what a person piping the output expects. */
 #include <errno.h>
 #include <fcntl.h>
@@ -15,6 +15,7 @@ struct sink {
     int fd;                              /* -1: not open */
     bool is_owned;
     struct bytes_buffer lines;
+    struct bytes_buffer lengths;         /* a size_t for each output in `lines`: plain text may contain line breaks */
     uint32_t lines_count;
     uint32_t published, failed;          /* to be told */
     unsigned news;                       /* enum sink_news, to be told */
@@ -40,6 +41,7 @@ static void sink_free(struct sink *sink)
     void *self = sink->base.options.self;
     if (sink->is_owned && sink->fd >= 0) (void)close(sink->fd);
     bytes_buffer_free(&sink->lines);
+    bytes_buffer_free(&sink->lengths);
     free(sink->error);
     free(sink);
     events->on_closed(self);
@@ -90,19 +92,21 @@ static int sink_publish(struct connection *connection, const struct connection_p
     struct bytes payload = publication->payload;
     bool has_break = payload.length > 0
                      && (memchr(payload.data, '\n', payload.length) != NULL || memchr(payload.data, '\r', payload.length) != NULL);
-    if (has_break) append_without_blanks(&sink->lines, payload);
+    size_t start = sink->lines.length;
+    if (has_break && connector_payload_is_json(payload)) append_without_blanks(&sink->lines, payload);
     else bytes_buffer_append(&sink->lines, payload.data, payload.length);
+    bytes_buffer_append(&sink->lengths, &(size_t){ sink->lines.length - start }, sizeof(size_t));
     bytes_buffer_append(&sink->lines, "\n", 1);
     sink->lines_count++;
     return 0;
 }
-/* Each line was an output. */
 static void sink_refuse_lines(const struct sink *sink, const char *why)
 {
-    struct text rest = text_slice((const char *)sink->lines.data, sink->lines.length), line;
-    while (text_cut(rest, '\n', &line, &rest))
-        sink->base.options.events->on_refused(sink->base.options.self,
-                                              &(struct connection_publication){ .topic = text_of(""), .payload = bytes_of(line.data, line.length) }, why);
+    for (size_t i = 0, at = 0, length; i < sink->lines_count; i++, at += length + 1) {
+        memcpy(&length, sink->lengths.data + i * sizeof length, sizeof length);
+        struct connection_publication line = { .topic = TEXT(""), .payload = bytes_of(sink->lines.data + at, length) };
+        sink->base.options.events->on_refused(sink->base.options.self, &line, why);
+    }
 }
 static void sink_flush(struct connection *connection)
 {
@@ -114,7 +118,7 @@ static void sink_flush(struct connection *connection)
         sink_refuse_lines(sink, strerror(errno));
         sink->failed += sink->lines_count;
     }
-    sink->lines.length = 0;
+    sink->lines.length = sink->lengths.length = 0;
     sink->lines_count = 0;
     sink_tell(sink, NEWS_PUBLISHED);
 }

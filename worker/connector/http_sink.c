@@ -286,11 +286,12 @@ static void on_bytes(void *self, struct bytes bytes)
 /* ---- requests ------------------------------------------------------------------------------------------------------------ */
 static void sink_write(struct http_sink *sink, const struct outbox_item *item)
 {
-    char length[32];
+    char rest[96];
+    const char *type = connector_payload_is_json(item->payload) ? "application/json" : "text/plain; charset=utf-8";
     struct bytes_buffer *out = tcp_link_out(sink->link);
-    int digits = snprintf(length, sizeof length, "%zu\r\n\r\n", item->payload.length);
+    int rest_bytes = snprintf(rest, sizeof rest, "%zu\r\ncontent-type: %s\r\n\r\n", item->payload.length, type);
     bytes_buffer_append(out, sink->head, strlen(sink->head));
-    bytes_buffer_append(out, length, (size_t)digits);
+    bytes_buffer_append(out, rest, (size_t)rest_bytes);
     bytes_buffer_append(out, item->payload.data, item->payload.length);
     sink->asked = item->position;
     sink->is_asked = true;
@@ -417,7 +418,7 @@ static char *request_head(const struct http_sink *sink, const struct connector_p
 {
     struct text_builder head = { 0 };
     const char *token = connector_param(params, "token", NULL);
-    text_append_format(&head, "%s %s%s HTTP/1.1\r\nhost: %s\r\nuser-agent: perun\r\ncontent-type: application/json\r\n",
+    text_append_format(&head, "%s %s%s HTTP/1.1\r\nhost: %s\r\nuser-agent: perun\r\n",
                        connector_param(params, "method", "POST"), sink->url.target[0] == '/' ? "" : "/", sink->url.target, sink->url.authority);
     if (token != NULL) text_append_format(&head, "authorization: Bearer %s\r\n", token);
     text_append_cstr(&head, "content-length: ");

@@ -67,8 +67,25 @@ void pipeline_reset_counters(struct pipeline *p)
         if (stage != NULL) stage->events_in = stage->events_out = stage->store.evicted = 0;
     }
     for (uint32_t i = 0; i < p->sources_count; i++) p->sources[i].events_in = p->sources[i].events_out = p->sources[i].events_late = 0;
+    for (uint32_t i = 0; i < p->sources_count; i++) p->sources[i].mismatch = (struct mismatch){ 0 };
     for (uint32_t i = 0; i < p->program->types_count; i++) p->routes[i].events = 0;
     for (uint32_t i = 0; i < p->program->streams_count; i++) p->merges[i].events_in = p->merges[i].events_out = 0;
+}
+
+bool pipeline_next_mismatch(struct pipeline *p, struct pipeline_mismatch *out)
+{
+    for (uint32_t i = 0; p->has_mismatch && i < p->sources_count; i++) {
+        struct source *source = &p->sources[i];
+        if (source->mismatch.state != MISMATCH_FOUND) continue;
+        source->mismatch.state = MISMATCH_DONE;
+        if (source->events_in + source->events_out + source->events_late > 0) continue;
+        *out = (struct pipeline_mismatch){ .stream = p->program->streams[source->stream].name,
+                                           .filter = source->from->topic, .expected = p->routes[source->type].type,
+                                           .received = { source->mismatch.type, source->mismatch.type_length } };
+        return true;
+    }
+    p->has_mismatch = false;
+    return false;
 }
 
 uint64_t pipeline_measure(struct pipeline *p)

@@ -141,11 +141,37 @@ static inline void find_fate(struct pipeline *p, bool is_taken, uint64_t faults_
     if (is_taken && result->fate == PIPELINE_FAILED) result->reason = reason_of_failure(p, faults > 0);
 }
 
+/* Where streams share a topic by type, some types arrive later than others. Wait for this many messages. */
+#define MISMATCH_ROUTED_MIN 100u
+
+__attribute__((noinline)) static void record_mismatch(struct pipeline *p, struct source *source)
+{
+    const struct program_from *from = source->from;
+    struct mismatch *mismatch = &source->mismatch;
+    if (p->matched_route == PIPELINE_INJECTED || from->is_value != p->rest.is_value) return;
+    struct text type = p->original.scan.type.text;
+    if (from->naming == PROGRAM_NAMED_BY_MEMBER) type = p->values[p->program->paths[from->type_path].field].text;
+    const struct route *route = find_route(p, type);
+    bool is_routed = false;
+    for (uint32_t i = 0; route != NULL && i < route->feeds_count; i++) is_routed |= takes(&route->feeds[i]);
+    if (is_routed && ++mismatch->routed_count < MISMATCH_ROUTED_MIN) return;
+    mismatch->type_length = (uint32_t)text_prefix(type, sizeof mismatch->type).length;
+    memcpy(mismatch->type, type.data, mismatch->type_length);
+    mismatch->state = MISMATCH_FOUND;
+    p->has_mismatch = true;
+}
+
+static inline void count_at_source(struct pipeline *p, struct source *source, bool is_accepted)
+{
+    if (LIKELY(is_accepted)) count(&source->events_out, 1);
+    else if (source->mismatch.state == MISMATCH_WATCHING) record_mismatch(p, source);
+}
+
 static inline void count_input(struct pipeline *p, struct route *route)
 {
     count(&route->events, 1);
     for (struct source **source = p->counted, **end = source + p->counted_count; source != end; source++)
-        if (LIKELY(&p->routes[(*source)->type] == route)) count(&(*source)->events_out, 1);
+        count_at_source(p, *source, &p->routes[(*source)->type] == route);
 }
 
 static inline void deliver(struct pipeline *p, struct event *event, struct route *route, struct pipeline_result *result)
@@ -214,7 +240,7 @@ static void ask_sources(struct pipeline *p, const struct naming *naming)
         if (LIKELY(route != NULL)) route->is_met = false;
     }
     for (uint32_t i = 0; i < p->program->types_count; i++) count(&p->routes[i].events, p->routes[i].is_met);
-    for (uint32_t i = 0; i < p->counted_count; i++) count(&p->counted[i]->events_out, p->counted[i]->is_taking);
+    for (uint32_t i = 0; i < p->counted_count; i++) count_at_source(p, p->counted[i], p->counted[i]->is_taking);
 }
 
 /* The message may be of several types: each stream gets it as what it asks for, in declaration order. */
@@ -250,6 +276,7 @@ __attribute__((noinline)) static void deliver_unnamed(struct pipeline *p, struct
     struct route *route = naming.is_named ? naming.route : p->plain;
     if (p->has_own_rules || (route == NULL && !naming.is_named)) deliver_to_each(p, &naming, result);
     else if (LIKELY(route != NULL)) deliver(p, &p->original, route, result);
+    else for (uint32_t i = 0; i < p->counted_count; i++) count_at_source(p, p->counted[i], false);
     if (route == NULL && naming.is_named && result->fate == PIPELINE_UNROUTED) result->unknown_type = p->original.scan.type.text;
 }
 

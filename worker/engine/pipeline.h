@@ -32,12 +32,12 @@ struct pipeline_output {                     /* all of it borrowed for the call 
     uint32_t connector;                      /* index into program->connectors */
     struct text stream;                      /* name of the stream that produced it */
     struct text topic;
-    struct bytes payload;                    /* an original event: exactly the bytes that came in */
+    struct bytes payload;                    /* the value of `payload:`, else the event; an original is unchanged */
     struct text event_type;
     int64_t time_ms;                         /* the event's time */
     uint8_t qos;                             /* program_sink.qos */
     bool retain;
-    bool is_original;                        /* payload is the input's own, not made by us */
+    bool is_original;                        /* the event is an unmodified input */
     const void *event;                       /* for pipeline_output_fields */
 };
 
@@ -252,6 +252,13 @@ struct pipeline_operator pipeline_operator(const struct pipeline *pipeline, uint
 uint64_t pipeline_measure(struct pipeline *pipeline);
 /* What all operators remember at this moment. */
 uint64_t pipeline_memory_bytes(const struct pipeline *pipeline);
+/* A source that has received messages of other types and has accepted none. Valid until pipeline_free. */
+struct pipeline_mismatch {
+    struct text stream, filter;
+    struct text expected, received;          /* event types; `received` is untrusted input and may be truncated */
+};
+/* Returns each such source once, or false if there is no new one. Cheap enough to call after every batch. */
+bool pipeline_next_mismatch(struct pipeline *pipeline, struct pipeline_mismatch *out);
 /* How many streams the program has. */
 uint32_t pipeline_streams_count(const struct pipeline *pipeline);
 /* Of errors_eval those of one stream, by its index in program->streams. */

@@ -58,6 +58,20 @@ static bool write_payload(struct pipeline *p, const struct event *event, struct 
     return true;
 }
 
+/* Evaluates `payload:`. A string is written raw, any other value as JSON. Returns false if the result is too large. */
+static bool write_value(struct pipeline *p, const struct event *event, const struct program_argument *expression,
+                        struct bytes *payload)
+{
+    /* Evaluate first: print() inside the expression also uses p->payload. */
+    struct value v = stage_read(p, event, &expression->code, expression->path);
+    struct value_text_limits limits = { .depth = VALUE_DEPTH_MAX, .length = LIMIT_PAYLOAD_BYTES_MAX };
+    text_builder_clear(&p->payload);
+    if (v.kind == VALUE_STRING) text_append(&p->payload, value_text(v));
+    else if (!value_append_json(&p->payload, v, limits)) return false;
+    *payload = bytes_of(text_builder_cstr(&p->payload), p->payload.length);
+    return payload->length <= LIMIT_PAYLOAD_BYTES_MAX;
+}
+
 /* Always false. */
 static bool drop(struct pipeline *p, const char *cause, uint32_t path)
 {
@@ -68,9 +82,9 @@ static bool drop(struct pipeline *p, const char *cause, uint32_t path)
 }
 
 /* All outputs of an input wait in memory until the sinks have taken them, so there is a bound for them together, too. */
-static bool check_size(struct pipeline *p, const struct event *event, struct bytes *payload)
+static bool check_size(struct pipeline *p, bool is_written, const struct bytes *payload)
 {
-    if (LIKELY(write_payload(p, event, payload) && work_take_output(&p->vm.work, p->program->streams_count, payload->length))) return true;
+    if (LIKELY(is_written && work_take_output(&p->vm.work, p->program->streams_count, payload->length))) return true;
     p->counters.outputs_dropped_size++;
     return drop(p, "its output is too large", PROGRAM_NONE);
 }
@@ -127,7 +141,9 @@ __attribute__((noinline)) static void run_to(struct pipeline *p, const struct ev
         p->counters.outputs_dropped_topic++;
         return;
     }
-    if (!check_size(p, event, &output.payload)) return;
+    bool is_written = LIKELY(sink->payload.code.count == 0) ? write_payload(p, event, &output.payload)
+                                                            : write_value(p, event, &sink->payload, &output.payload);
+    if (!check_size(p, is_written, &output.payload)) return;
     p->counters.outputs_published++;
     hand_out(p, &output, event);
 }
@@ -136,7 +152,7 @@ __attribute__((noinline)) static void run_terminal(struct pipeline *p, const str
 {
     struct pipeline_output output;
     begin_output(&output, PIPELINE_OUTPUT_TERMINAL, PROGRAM_NONE);
-    if (!check_size(p, event, &output.payload)) return;
+    if (!check_size(p, write_payload(p, event, &output.payload), &output.payload)) return;
     p->counters.outputs_terminal++;
     hand_out(p, &output, event);
 }

@@ -140,6 +140,15 @@ struct pipeline {
     struct text_builder failure;              /* reused: pipeline_result.reason of an input that has failed */
     uint32_t *origins;                        /* by route: pipeline_set_origins */
     uint32_t origins_count;
+    bool has_mismatch;                        /* some source may be in MISMATCH_FOUND */
+};
+
+/* Detects a source that accepts nothing because of its type. The state only advances, until the counters are reset. */
+struct mismatch {
+    enum { MISMATCH_WATCHING, MISMATCH_FOUND, MISMATCH_DONE } state;
+    uint32_t routed_count;    /* ignored messages that another stream read under their own type */
+    uint32_t type_length;
+    char type[LIMIT_VPL_IDENTIFIER_BYTES_MAX];                /* of the message that caused MISMATCH_FOUND */
 };
 
 struct source {
@@ -158,6 +167,7 @@ struct source {
     struct source *same;      /* the first that asks for the same in the same way, perhaps itself: it counts for all of them */
     _Atomic uint64_t events_in;               /* with `time:`; without those that were late */
     _Atomic uint64_t events_out, events_late;
+    struct mismatch mismatch;
 };
 
 struct feed {

@@ -373,6 +373,20 @@ static void late_say(struct instance *instance)
     log_event(EVENT_EVENTS_LATE, "pipeline=%s events=%" PRIu64 " last_late_by_ms=%" PRIu64 " remedy=%s", log_quote(instance->label), c->events_late,
               c->last_late_by_ms, log_quote("a larger allowed_lateness, or a smaller max_ahead if clocks go ahead"));
 }
+static void log_mismatches(struct instance *instance)
+{
+    struct pipeline_mismatch found;
+    while (instance->following == NULL && pipeline_next_mismatch(instance->pipeline, &found)) {
+        OWNED(text_builder) filter = { 0 }, received = { 0 }, fix = { 0 };
+        text_append(&filter, found.filter);
+        text_append(&received, found.received);
+        program_append_type_fix(&fix, found.stream, found.received);
+        log_event(EVENT_TYPE_MISMATCH, "pipeline=%s stream=%.*s topic=%s expected=%.*s received=%s remedy=%s",
+                  log_quote(instance->label), TEXT_ARGS(found.stream), log_quote(text_builder_cstr(&filter)),
+                  TEXT_ARGS(found.expected), log_quote(text_builder_cstr(&received)),
+                  log_quote(text_builder_cstr(&fix)));
+    }
+}
 /* The timer is asked for only when the time changes: mostly one that lies in the future stays as it is. */
 static void instance_set_due(struct instance *instance, uint64_t due_ms)
 {
@@ -424,6 +438,7 @@ void instance_batch_end(struct instance *instance)
     if (instance->tracer != NULL) trace_flush(instance);
     limits_say(instance);
     late_say(instance);
+    log_mismatches(instance);
     dropped_say(instance);
     instance_look_ahead(instance);
     if (!instance->has_told_state && pipeline_has_state(instance->pipeline)) tell_state(instance);

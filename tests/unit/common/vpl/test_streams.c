@@ -81,7 +81,7 @@ TEST(topics_are_needed_and_checked)
     CHECK_CODES(FROM ".to(Mq, topic: \"\")", "E033 2:49");
     CHECK_CODES(FROM ".to(Mq, topic: \"a/${b.c}/$$\")", "");
     CHECK_CODES(FROM ".to(Mq, topic: \"a/${b\")", "E033 2:49");
-    CHECK_CODES(FROM ".to(Mq, topic: \"a/${b + 1}\")", "E033 2:49");
+    CHECK_CODES(FROM ".to(Mq, topic: \"a/${b + 1}\")", "");
     CHECK_CODES(FROM ".to(Mq, topic: \"a/${}\")", "E033 2:49");
     CHECK_CODES("connector M = mqtt(host: \"h\", topic: \"a/#\")\nstream S = A.from(M).to(M)", "E033 2:22");
 }
