@@ -18,6 +18,7 @@ x-coordinator: &coordinator
   environment:
     PERUN_RAFT_PEERS: http://coordinator-1:9100,http://coordinator-2:9100,http://coordinator-3:9100
     PERUN_CLUSTER_SECRET_FILE: /secret/cluster                       # the first one that starts makes it
+    PERUN_STATE_WAIT: "60"                                           # containers can restart many seconds apart
 x-worker: &worker
   <<: *hardened
   tmpfs: [ "/tmp" ]

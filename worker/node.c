@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "common/base/clock.h"
+#include "common/base/file.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/base/service.h"
@@ -207,10 +208,27 @@ static int lock_state_dir(struct node *node)
     return flock(node->state_dir_fd, LOCK_EX | LOCK_NB) == 0 ? 0 : cannot_start(path, "another worker uses it: give each its own --state-dir");
 }
 
+/* Coordinators find state by worker id, so a generated id is stored with the state and reused after a restart. */
+static int persist_worker_id(struct node *node)
+{
+    if (node->state_dir_fd < 0 || node->is_standalone || is_set(node->options->worker_id)) return 0;
+    OWNED(text_builder) path = { 0 };
+    OWNED(text_builder) stored = { 0 };
+    OWNED(text_builder) why = { 0 };
+    text_append_format(&path, "%s/worker-id", node->options->state_dir);
+    const char *file = text_builder_cstr(&path);
+    int rc = file_read(open(file, O_RDONLY | O_CLOEXEC), sizeof node->worker_id, &stored, &why);
+    if (rc == ERR_NOT_FOUND)
+        return file_replace(file, text_of(node->worker_id)) == 0 ? 0 : cannot_start(file, strerror(errno));
+    if (rc != 0) return cannot_start(file, text_builder_cstr(&why));
+    struct text id = text_trim(text_builder_view(&stored));
+    if (!text_is_name(id, LIMIT_NAME_BYTES_MAX)) return cannot_start(file, "not a valid worker id: set --worker-id");
+    snprintf(node->worker_id, sizeof node->worker_id, "%.*s", TEXT_ARGS(id));
+    return configure_log(node);
+}
+
 static int open_host(struct node *node)
 {
-    int locked = lock_state_dir(node);
-    if (locked != 0) return locked;
     struct host_options options = { .threads = (uint32_t)node->options->threads,
                                     .worker_id = node->worker_id,
                                     .workdir = node->options->workdir,
@@ -321,9 +339,12 @@ static int open_parts(struct node *node)
 /* ---- the whole ---- */
 static int run(struct node *node)
 {
+    int rc = lock_state_dir(node);
+    if (rc == 0) rc = persist_worker_id(node);
+    if (rc != 0) return rc;
     log_event(EVENT_STARTED, "version=%s commit=%s role=worker", version_text(), version_commit());
     open_metrics(node);
-    int rc = open_loop(node);
+    rc = open_loop(node);
     if (rc != 0) return rc;
     rc = open_host(node);
     if (rc == 0) {

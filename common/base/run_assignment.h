@@ -24,6 +24,8 @@ struct run_origin {                      /* what the assigned epoch goes on from
     const char *urls;                    /* of it on the workers that may have it, separated by blanks; NULL: it is the assigned one, or gone */
     bool has_state;                      /* there is something */
     bool is_followed;                    /* a standby of who ran it has all of that: rather that one than to begin anew */
+    /* Another worker has the state on disk. A worker that cannot fetch it reports RUN_STALE with an error. */
+    bool is_on_other_disk;
 };
 
 struct run_standby {                     /* another worker that follows this one: it has all that the pipeline remembers, and runs it if this one dies */

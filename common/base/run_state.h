@@ -13,7 +13,7 @@
     X(FENCED, "fenced")     /* the broker gave its session to another client */ \
     X(PREPARED, "prepared") /* ready to connect, for an assignment on hold */ \
     X(DRAINED, "drained")   /* stopped for good: of an assignment that drains, nothing is left in its broker sessions, and they have ended */ \
-    X(STALE, "stale")       /* it was a standby, and who ran the pipeline has gone on without it: it has published nothing */
+    X(STALE, "stale")       /* published nothing: a fenced standby, or (with an error) its state is elsewhere */
 
 enum run_state {
 #define X(name, word) RUN_##name,

@@ -47,6 +47,7 @@ static const struct wire_field origin_rows[] = {
     { .key = "url", WIRE_TEXT, AT(run_origin, urls), .max = (LIMIT_HEIRS_MAX + 1) * LIMIT_URL_BYTES_MAX },
     { .key = "has_state", WIRE_BOOL, AT(run_origin, has_state) },
     { .key = "followed", WIRE_BOOL, AT(run_origin, is_followed) },
+    { .key = "on_other_disk", WIRE_BOOL, AT(run_origin, is_on_other_disk) },
 };
 static const struct wire_fields origin_fields = WIRE_FIELDS(run_origin, origin_rows);
 

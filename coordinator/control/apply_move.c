@@ -268,7 +268,8 @@ static void report_apply(struct change *change, const struct command_report *rep
     struct report_view said = { .epoch = report->epoch, .state = report->state, .error = report->error, .is_former_running = report->is_former_running };
     if (!instance_report_matters(instance, worker, said)) return;
     if (report->state == RUN_DRAINED && draining_ended(change, instance)) return;
-    if (report->state == RUN_STALE && instance->ran_before_on != NULL) standby_was_stale(change, instance);
+    if (report->state == RUN_STALE && report->error != NULL) instance_return_to_keeper(change, instance);
+    else if (report->state == RUN_STALE && instance->ran_before_on != NULL) standby_was_stale(change, instance);
     else if (instance->target.worker == worker && report->epoch == instance->target.epoch) target_reported(change, instance, report);
     else if (instance->target.worker != NULL || instance_awaits_target(instance)) source_reported(change, instance, report);
     else owner_reported(change, instance, report);

@@ -90,6 +90,8 @@ void standby_end_all(struct change *change, struct worker *worker, const char *w
 void standby_make_room(struct change *change, struct worker *worker);
 /* From now on who asks for what the pipeline remembers finds it there. */
 void standby_was_stale(struct change *change, struct instance *instance);
+/* The assigned worker could not fetch the state. Unplaces the pipeline, so the planner returns it to its keeper. */
+void instance_return_to_keeper(struct change *change, struct instance *instance);
 void standby_has_taken_over(const struct change *change, struct instance *instance, const struct worker *worker, uint64_t epoch);
 /* The current worker runs the instance no more. True: its standby was in sync, and is the target of a failover from here on. */
 bool standby_take_over(struct change *change, struct instance *instance, const char *migration_id);

@@ -35,17 +35,39 @@ static bool is_told_lost(const struct planner *p, const struct worker *worker)
     return placement_find(&p->placement, worker)->is_told_lost;
 }
 
+/* Downtime of the whole cluster does not count as waiting for a keeper. Otherwise the first worker to return would
+ * start every pipeline empty. */
+static bool is_starting_up(const struct planner *p)
+{
+    uint64_t wait_ms = p->in->policy->state_wait_ms;
+    if (p->in->now_ms < p->in->seen->leader_since_ms + wait_ms) return true;
+    MAP_EACH(entry, &p->in->control->workers) {
+        const struct worker *worker = entry->value;
+        if (worker_takes_work(worker) && is_due(p, worker->joined_at_ms, wait_ms)) return false;
+    }
+    return true;
+}
+
+static bool is_in_state_wait(const struct planner *p, uint64_t since_ms)
+{
+    return p->is_starting_up || !is_due(p, since_ms, p->in->policy->state_wait_ms);
+}
+
 /* Anywhere else it would begin anew. */
 static bool is_awaited(const struct planner *p, const struct worker *keeper)
 {
-    uint64_t wait_ms = p->in->policy->state_wait_ms;
-    if (keeper == NULL || wait_ms == 0) return false;
-    return worker_is_lost(keeper) ? !is_due(p, keeper->lost_at_ms, wait_ms) : p->has_placement && placement_is_excluded(&p->placement, keeper);
+    if (keeper == NULL || p->in->policy->state_wait_ms == 0) return false;
+    if (worker_is_lost(keeper)) return is_in_state_wait(p, keeper->lost_at_ms);
+    return p->has_placement && placement_is_excluded(&p->placement, keeper);
 }
 
 static bool awaits_keeper(const struct planner *p, const struct instance *instance)
 {
-    return is_awaited(p, instance_keeper(p->in->control, instance));
+    const struct worker *keeper = instance_keeper(p->in->control, instance);
+    if (is_awaited(p, keeper)) return true;
+    /* A draining keeper that failed to hand the state over has probably exited, and is not marked as lost yet. */
+    bool is_draining = keeper != NULL && !worker_is_lost(keeper) && keeper->drain != WORKER_REASON_NONE;
+    return is_draining && instance->declined_epoch == instance->ran_epoch && is_in_state_wait(p, instance->since_ms);
 }
 
 /* Its standby has the place already, unless that is lost before it. If that is lost after it, the next failover starts there. */
@@ -332,6 +354,7 @@ static void plan_prune(struct planner *p)
 void control_plan(const struct plan_input *in, struct command_list *out)
 {
     struct planner p = { .in = in, .out = out };
+    p.is_starting_up = is_starting_up(&p);
     plan_losses(&p);
     plan_attention(&p);
     MAP_EACH(entry, &in->control->workers) plan_worker(&p, entry->value);

@@ -8,6 +8,7 @@ struct planner {
     struct command_list *out;
     struct placement placement;        /* made when the first rule needs it */
     bool has_placement;
+    bool is_starting_up;               /* no leader or no ready worker has been up for state_wait_ms (plan.c) */
     uint32_t deaths;                   /* to be added to what is moved now (quarantine.c) */
     struct command *moves;             /* the ASSIGNED that collects moves; NULL before the first */
     struct map reached;                /* connector -> who reaches it, by candidate (plan_unreached.c) */

@@ -226,7 +226,7 @@ const struct fields *instance_fields(void)
         TEXT_FIELD(ran_on),
         U64_FIELD(ran_epoch),
         TEXT_FIELD(ran_before_on),
-        U64_FIELD(ran_before_epoch),
+        U64_FIELD(ran_before_epoch), U64_FIELD(declined_epoch),
         CUT_FIELD(phase, FIELD_U32), CUT_FIELD(from, FIELD_U32), CUT_FIELD(to, FIELD_U32), CUT_FIELD(id, FIELD_U64),
         LIST_FIELD(heir_fields, heirs),
         BOOL_FIELD(can_remember),

@@ -299,6 +299,21 @@ const struct worker *instance_keeper(const struct control *c, const struct insta
     return worker != NULL && (instance_is_on_disk_of(c, instance, worker) || went_on_alone) ? worker : NULL;
 }
 
+bool instance_is_on_other_disk(const struct control *c, const struct instance *instance, const struct worker *worker)
+{
+    const struct worker *keeper = instance_keeper(c, instance);
+    if (keeper == NULL || keeper == worker || instance->declined_epoch == instance->ran_epoch) return false;
+    return instance_is_on_disk_of(c, instance, keeper);
+}
+
+void instance_return_to_keeper(struct change *change, struct instance *instance)
+{
+    static const char why[] = "the state could not be fetched; waiting for the worker that has it on disk";
+    instance->declined_epoch = instance->ran_epoch;
+    instance_unplace(change, instance, INSTANCE_DEPLOYING, why);
+    instance_set_status(change, instance, INSTANCE_FAILED, why);
+}
+
 /* ---- why there is none ---- */
 
 static bool has_another_worker(const struct control *c, const struct worker *but_for)

@@ -175,6 +175,7 @@ struct instance {
     uint64_t ran_epoch;                /* at this epoch */
     char *ran_before_on;               /* what these two were when a standby last took over; NULL: none has */
     uint64_t ran_before_epoch;         /* ran_epoch again: that standby was stale */
+    uint64_t declined_epoch;           /* ran_epoch when a worker last declined to start without the state */
     struct { struct heir *items; uint32_t count; } heirs;    /* of later epochs, the oldest first */
     bool can_remember;                 /* its operators, once they have inputs: no coordinator may be there to hear of the first one */
     bool has_state;                    /* its operators remember something */
@@ -455,6 +456,9 @@ bool instance_is_former_followed(const struct instance *instance);
 bool instance_can_remember(const struct instance *instance);
 /* The worker that has what it remembers on its disk, there or not; NULL: none has. Who else runs it begins anew, unless a standby is in sync. */
 const struct worker *instance_keeper(const struct control *c, const struct instance *instance);
+/* True if `worker` must decline the pipeline instead of starting it empty. This happens at most once per ran_epoch,
+ * so that a pipeline whose keeper cannot run it still starts. */
+bool instance_is_on_other_disk(const struct control *c, const struct instance *instance, const struct worker *worker);
 bool instance_is_on_disk_of(const struct control *c, const struct instance *instance, const struct worker *worker);      /* if that runs or follows it */
 /* Why it has no standby in sync; NULL: it has, or remembers nothing, or the copy is under way. */
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance);

@@ -115,6 +115,7 @@ static struct run_origin origin_of(const struct control *control, const struct i
     bool comes_by_itself = is_standby(instance, epoch);
     if (instance->ran_epoch == 0 || instance->ran_epoch >= epoch || comes_by_itself) return (struct run_origin){ 0 };
     return (struct run_origin){ .epoch = instance->ran_epoch, .has_state = instance->has_state, .is_followed = has_other_standby(instance, epoch),
+                                 .is_on_other_disk = instance_is_on_other_disk(control, instance, worker),
                                  .urls = state_urls(control, instance, worker, epoch, arena) };
 }
 

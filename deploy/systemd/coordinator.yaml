@@ -6,6 +6,9 @@ bind: 127.0.0.1
 port: 9100
 data-dir: /var/lib/perun/coordinator
 
+# Seconds that a pipeline waits for the worker with the only copy of its state. Allow enough time for a reboot.
+state-wait: 60
+
 # Three of them go on when one dies. On each the same list, and its own place in it:
 # raft-peers: [http://10.0.0.1:9100, http://10.0.0.2:9100, http://10.0.0.3:9100]
 # raft-node-id: 1

@@ -4,8 +4,8 @@
 coordinator: [http://127.0.0.1:9100]     # one or more of them
 bind: 127.0.0.1                          # others than this machine: 0.0.0.0
 port: 9000
-# worker-id: press-line-1                # default: a new one at each start; a name of its own keeps its place
+# worker-id: press-line-1                # default: generated at the first start and stored in state-dir
 workdir: /var/lib/perun/worker
 
-# What windows and other operators remember survives the end of the process. Then the worker needs a worker-id, too.
-# state-dir: /var/lib/perun/worker/state
+# The state of windows, joins and sequences is stored here and survives restarts.
+state-dir: /var/lib/perun/worker/state

@@ -359,6 +359,32 @@ def test_a_standby_that_finds_a_fence_says_so_and_publishes_nothing(world, tmp_p
     line.check()
 
 
+@pytest.mark.parametrize("is_fetched", [False, True])
+def test_the_source_of_an_interrupted_move_resumes_from_its_journal(world, tmp_path, is_fetched):
+    broker, workers, line = world
+    pipeline, target, flags = str(uuid.uuid4()), workers[0], ["--state-dir", tmp_path / "state"]
+    workers.append(source := Managed(tmp_path, "w-3", flags))
+    source.run(pipeline, 1, broker)
+    line.publish(BATCH + 3)
+    line.check()
+    source.boss.send({"type": "Revoke", "index": 9, "pipeline_id": pipeline, "epoch": 1})
+    source.boss.wait("Report", pipeline_id=pipeline, epoch=1, state="stopped")
+    url = f"{source.url}/api/v1/pipelines/{pipeline}/state?epoch=1&for=2"
+    if not is_fetched:
+        source.process.terminate()
+    target.assign(pipeline, 2, broker, origin={"epoch": 1, "has_state": True, "url": url, "on_other_disk": True})
+    target.boss.wait("Report", pipeline_id=pipeline, epoch=2, state="running" if is_fetched else "stale")
+    target.process.kill()
+    source.process.stop()
+    workers.append(source := Managed(tmp_path, "w-3", flags))
+    source.assign(pipeline, 3, broker, origin={"epoch": 1, "has_state": True})
+    if is_fetched:
+        assert "interrupted move" in source.process.wait_line(" state_lost ")
+    else:
+        line.publish(2)
+        line.check()
+
+
 def test_a_standby_that_takes_over_from_who_lives_gives_no_cause_for_a_fence(world):
     """Its way to the broker is slow: the other one would be there first."""
     broker, (one, two), line = world

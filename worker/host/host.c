@@ -258,14 +258,10 @@ static void entry_inherit(struct entry *entry)
     instance_free(entry->before);
     entry->before = NULL;
 }
-void entry_remove_journal(const struct entry *entry)
-{
-    if (entry->host->state_dir != NULL && !entry->host->is_closing) journal_remove(entry->host->state_dir, entry->pipeline_id);
-}
 static void entry_has_stopped(struct entry *entry)
 {
     entry_taps_end(entry, "the pipeline stopped");
-    entry_remove_journal(entry);
+    entry_retire_journal(entry);
     entry_set_state(entry, entry->is_drained ? RUN_DRAINED : RUN_STOPPED, NULL, NULL, false);
     entry_remember(entry);
 }
@@ -358,6 +354,7 @@ static void on_stopped_task(struct thread_task *task)
 static void entry_stop(struct entry *entry, bool forget_session)
 {
     entry->is_stopped = true;
+    entry->is_undeployed = forget_session;
     entry->job = NULL;                   /* its result is dropped when it comes */
     entry_overtake_reading(entry);
     entry_stop_reaching(entry);

@@ -81,6 +81,8 @@ struct entry {                           /* one pipeline_id; stays for a while a
     uint32_t replica, replicas;
     uint64_t epoch;                      /* highest seen */
     bool is_stopped;                     /* that epoch was stopped */
+    bool is_undeployed;                  /* the last stop was final: no worker needs the state */
+    uint64_t journal_until_ms;           /* loop time at which a stopped pipeline's journal expires; 0: there is none */
     bool is_held;                        /* that epoch does not connect yet */
     bool must_reach;                     /* and is prepared once its brokers can be reached */
     bool is_draining;                    /* that epoch works off its broker sessions */
@@ -136,8 +138,6 @@ struct made {
 };
 void entry_on_made(struct entry *entry, const struct made *made);
 void entry_replace_now(struct entry *entry);             /* `instance` closes, `next` follows */
-/* Of what has stopped; a worker that ends keeps it. */
-void entry_remove_journal(const struct entry *entry);
 void entry_go_on(struct entry *entry);                   /* opens `next` if nothing holds it back */
 void entry_drained(struct entry *entry);                 /* nothing is left in its broker sessions: they end */
 void entry_release(struct entry *entry);                 /* is_held no more: what is made connects */
@@ -162,6 +162,9 @@ void entry_say_waiting(struct entry *entry);             /* `reaching`: what `ne
 /* host_savepoint.c */
 void entry_keep_state(struct entry *entry);              /* its instance has closed; entry_on_instance_closed follows, now or later */
 void entry_drop_state(struct entry *entry);
+/* Removes the journal of an undeployed pipeline. After any other stop the journal may be the only copy of the state,
+ * so it stays until the coordinators have had time to return the pipeline. */
+void entry_retire_journal(struct entry *entry);
 void entry_use_up_state(struct entry *entry);            /* `next` opens: from here on it is of the past */
 void entry_set_origin(struct entry *entry, const struct run_origin *origin);
 void entry_say_state_lost(struct entry *entry, const char *why);         /* of `next` */

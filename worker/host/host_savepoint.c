@@ -72,6 +72,24 @@ static void drop_oldest(struct host *host)
         if (entry->reading == NULL) entry_drop_state(entry);
     }
 }
+/* Returns true if journals remain. Without a coordinator a move cannot finish, so the retention period restarts. */
+static bool expire_journals(struct host *host)
+{
+    uint64_t now_ms = uv_now(host->control_loop);
+    bool has_more = false;
+    LIST_EACH(node, &host->stopped) {
+        struct entry *entry = container_of(node, struct entry, stopped);
+        if (entry->journal_until_ms == 0) continue;
+        if (host->link != HOST_LINK_UP) entry->journal_until_ms = now_ms + KEPT_MS;
+        if (entry->journal_until_ms > now_ms) {
+            has_more = true;
+            continue;
+        }
+        journal_remove(host->state_dir, entry->pipeline_id);
+        entry->journal_until_ms = 0;
+    }
+    return has_more;
+}
 static void on_look(uv_timer_t *timer)
 {
     struct host *host = container_of(timer, struct host, savepoint_look);
@@ -79,7 +97,20 @@ static void on_look(uv_timer_t *timer)
         struct entry *entry = container_of(node, struct entry, savepoint.node);
         if (entry->savepoint.until_ms <= uv_now(host->control_loop) && entry->reading == NULL) entry_drop_state(entry);
     }
-    if (list_is_empty(&host->savepoints)) (void)uv_timer_stop(timer);
+    if (!expire_journals(host) && list_is_empty(&host->savepoints)) (void)uv_timer_stop(timer);
+}
+static void start_expiry_timer(struct host *host)
+{
+    if (host->is_closing || uv_is_active((uv_handle_t *)&host->savepoint_look)) return;
+    (void)uv_timer_start(&host->savepoint_look, on_look, LOOK_MS, LOOK_MS);
+}
+void entry_retire_journal(struct entry *entry)
+{
+    struct host *host = entry->host;
+    if (host->state_dir == NULL) return;
+    entry->journal_until_ms = entry->is_undeployed ? 0 : uv_now(host->control_loop) + KEPT_MS;
+    if (entry->is_undeployed) journal_remove(host->state_dir, entry->pipeline_id);
+    else start_expiry_timer(host);
 }
 /* Takes *bytes. */
 static void keep(struct entry *entry, uint64_t epoch, struct bytes_buffer *bytes)
@@ -100,7 +131,7 @@ static void keep(struct entry *entry, uint64_t epoch, struct bytes_buffer *bytes
     *bytes = (struct bytes_buffer){ 0 };
     list_append(&host->savepoints, &entry->savepoint.node);
     drop_oldest(host);
-    if (!uv_is_active((uv_handle_t *)&host->savepoint_look)) (void)uv_timer_start(&host->savepoint_look, on_look, LOOK_MS, LOOK_MS);
+    start_expiry_timer(host);
 }
 
 /* ---- writing ------------------------------------------------------------------------------------------------------------- */
@@ -366,6 +397,23 @@ static void take_fetched_share(struct entry *entry, struct bytes_buffer *state, 
 }
 
 /* ---- from where ---------------------------------------------------------------------------------------------------------- */
+static bool may_have_journal(const struct entry *entry)
+{
+    return entry->host->state_dir != NULL && !entry->next->has_no_journal && entry->origin.epoch > 0;
+}
+/* No other worker supplied the state. Returns false if the pipeline starts empty. */
+static bool fall_back(struct entry *entry, const char *why)
+{
+    if (may_have_journal(entry)) return read_next(entry, true);
+    if (entry->origin.is_on_other_disk && !entry->origin.is_followed) {
+        entry->is_held = true;
+        entry_set_state(entry, RUN_STALE, why, NULL, false);
+        return true;
+    }
+    if (entry->origin.has_state) return !begin_anew(entry, why);
+    entry->next->is_state_settled = true;
+    return false;
+}
 /* Of several epochs that ran here the newest one counts; a newer one than the coordinators have heard of, too. */
 bool entry_awaits_state(struct entry *entry)
 {
@@ -377,9 +425,10 @@ bool entry_awaits_state(struct entry *entry)
     bool is_here = savepoint->epoch > 0 && savepoint->epoch >= origin->epoch && savepoint->given_to == 0;
     if (cut->phase == RUN_CUT_NOW && (cut->gathered > 0 || (is_here && savepoint->cut == cut->id))) return gather(entry);
     if (is_here) return read_savepoint(entry);
-    if (entry->host->state_dir != NULL && !entry->next->has_no_journal && origin->epoch > 0) return read_next(entry, true);
+    /* After a handover the receiver may have a newer state than the local journal, so the fetch comes first. */
+    if (savepoint->given_to == 0 && may_have_journal(entry)) return read_next(entry, true);
     if (origin->urls != NULL && entry->host->events.fetch_state != NULL) return fetch(entry, origin);
-    return origin->has_state && !begin_anew(entry, "the worker that had it is gone");
+    return fall_back(entry, "the worker that had it is gone");
 }
 void host_take_state(struct host *host, const char *pipeline_id, struct bytes_buffer *state, const char *error)
 {
@@ -391,8 +440,7 @@ void host_take_state(struct host *host, const char *pipeline_id, struct bytes_bu
     bool is_awaited = entry->next != NULL && entry->epoch == asked_for;
     if (entry->fetching != 0 && error == NULL) keep(entry, entry->fetching, state);
     else if (is_awaited && entry->fetching == 0) take_fetched_share(entry, state, error);
-    else if (is_awaited && entry->origin.has_state) (void)begin_anew(entry, error);
-    else if (is_awaited) entry->next->is_state_settled = true;
+    else if (is_awaited) (void)fall_back(entry, error);
     bytes_buffer_free(state);
     entry_go_on(entry);
     host_finish_if_closed(host);
@@ -423,6 +471,11 @@ static int may_give_all(const struct entry *entry, const struct host_state_reque
     if (savepoint->why_not != NULL) return ERR_TOO_BIG;
     return savepoint->given_to != 0 && savepoint->given_to != request->for_epoch ? ERR_CONFLICT : 0;
 }
+static void note_handed_over(struct entry *entry, uint64_t to_epoch)
+{
+    entry->savepoint.given_to = to_epoch;
+    if (entry->host->state_dir != NULL) journal_mark_handed_over(entry->host->state_dir, entry->pipeline_id, to_epoch);
+}
 int host_give_state(struct host *host, const char *pipeline_id, const struct host_state_request *request, struct host_state_piece *out)
 {
     struct entry *entry = host_entry(host, pipeline_id);
@@ -434,7 +487,7 @@ int host_give_state(struct host *host, const char *pipeline_id, const struct hos
     size_t left = savepoint->bytes.length - request->from;
     *out = (struct host_state_piece){ .bytes = bytes_of(savepoint->bytes.data + request->from, left), .total = savepoint->bytes.length };
     if (left > LIMIT_STATE_PIECE_BYTES) out->bytes.length = LIMIT_STATE_PIECE_BYTES;
-    else if (request->for_epoch != 0) savepoint->given_to = request->for_epoch;
+    else if (request->for_epoch != 0) note_handed_over(entry, request->for_epoch);
     savepoint->given_bytes = request->from;
     return 0;
 }

@@ -127,7 +127,7 @@ static void on_back(struct thread_task *task)
     f->is_back = true;
     if (f->is_dropped) {
         instance_post(f->instance, instance_free);       /* its journal is of that thread */
-        if (entry->is_stopped) entry_remove_journal(entry);      /* it may have begun one since the stop */
+        if (entry->is_stopped) entry_retire_journal(entry);      /* it may have begun one since the stop */
     } else {
         const char *lack = following_lack(f->instance);
         entry->follower = NULL;

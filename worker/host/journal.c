@@ -23,7 +23,11 @@ struct head {
     char boot[BOOT_BYTES];               /* of the kernel that has what was written and not synced */
     uint64_t flags;
 };
-enum { OF_STANDBY = 1, SYNCED = 2 };     /* written by one that has not taken over; the disk has all of it, not only the kernel */
+enum {
+    OF_STANDBY = 1,                      /* written by a standby that has not taken over */
+    SYNCED = 2,                          /* every block was synced when it was written */
+    HANDED_OVER = 4,                     /* another worker fetched this state and may have processed more inputs */
+};
 struct block {                           /* what one turn has told */
     uint32_t length, crc;
 };
@@ -321,6 +325,20 @@ void journal_remove(const char *state_dir, const char *pipeline_id)
     path_of(&path, state_dir, pipeline_id, "");
     (void)unlink(text_builder_cstr(&path));
 }
+void journal_mark_handed_over(const char *state_dir, const char *pipeline_id, uint64_t to_epoch)
+{
+    struct head head;
+    OWNED(text_builder) path = { 0 };
+    path_of(&path, state_dir, pipeline_id, "");
+    int fd = open(text_builder_cstr(&path), O_RDWR | O_CLOEXEC);
+    bool is_ok = fd >= 0 && pread(fd, &head, sizeof head, 0) == sizeof head;
+    if (is_ok && head.epoch < to_epoch) {
+        head.flags |= HANDED_OVER;
+        is_ok = pwrite(fd, &head, sizeof head, 0) == sizeof head;
+    }
+    if (fd >= 0) (void)close(fd);
+    if (!is_ok) journal_remove(state_dir, pipeline_id);
+}
 enum ending { ENDING_CLOSED, ENDING_CUT, ENDING_DAMAGED };
 
 /* A block that is not all there is what the process was writing when it died. Nothing that it caused had left. */
@@ -364,6 +382,8 @@ int journal_read(struct instance *instance, const char *state_dir, uint64_t epoc
     }
     (void)fclose(file);
     read_boot(boot);
+    if (rc == 0 && why->length == 0 && (head.flags & HANDED_OVER) != 0)
+        text_append_cstr(why, "resumed from before an interrupted move: any inputs that the target took are missing");
     if (rc != 0 || why->length > 0 || ending == ENDING_CLOSED) return rc;
     bool is_complete = (head.flags & SYNCED) != 0 && ending == ENDING_CUT;
     if (memcmp(boot, head.boot, sizeof boot) != 0 && !is_complete) text_append_cstr(why, "the machine went down, and with it up to a second of inputs");

@@ -28,3 +28,6 @@ void journal_file_free(struct journal_file *file);       /* NULL is ignored */
  * the coordinators say. ERR_NOT_FOUND: nothing; ERR_CORRUPT: nothing good. *why: what is missing, if anything is. */
 MUST_CHECK int journal_read(struct instance *instance, const char *state_dir, uint64_t epoch, struct text_builder *why);
 void journal_remove(const char *state_dir, const char *pipeline_id);
+/* Records that another worker fetched the state for `to_epoch`. journal_read then reports that inputs may be missing.
+ * A journal that cannot be marked is removed. */
+void journal_mark_handed_over(const char *state_dir, const char *pipeline_id, uint64_t to_epoch);

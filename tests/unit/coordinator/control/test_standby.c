@@ -645,6 +645,51 @@ TEST(it_does_not_wait_for_ever_nor_for_who_has_no_disk)
     end(&w);
 }
 
+TEST(cluster_downtime_does_not_count_as_waiting_for_state)
+{
+    for (int is_leader_new = 0; is_leader_new < 2; is_leader_new++) {
+        struct world w;
+        lose_both(&w);
+        if (!is_leader_new) CHECK_INT(world_lose(&w, "w3"), 0);
+        world_pass(&w, w.policy.state_wait_ms);
+        if (is_leader_new) liveness_reset(&w.seen, w.now_ms);
+        else CHECK_INT(world_join(&w, "w3", 2), 0);
+        world_pass(&w, w.policy.state_wait_ms - 1);
+        CHECK_STR(world_plan(&w), "");
+        world_pass(&w, 1);
+        (void)world_run(&w);
+        CHECK_STR(world_show(&w, "p0"), "p0 Deploying w3@3");
+        end(&w);
+    }
+}
+
+TEST(a_declined_pipeline_returns_to_its_keeper_or_starts_empty_after_the_wait)
+{
+    for (int returns = 0; returns < 2; returns++) {
+        struct world w;
+        begin_with(&w, true);
+        const struct instance *instance = world_instance(&w, "p0");
+        CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
+        (void)world_run(&w);
+        CHECK_INT(world_report(&w, "w2", "g", "p0", 2, RUN_PREPARED), 0);
+        CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STOPPED), 0);
+        CHECK(instance_is_on_other_disk(w.control, instance, instance->target.worker));
+        struct command *cmd = world_command(&w, COMMAND_REPORTED);
+        cmd->reported.reports.count = 1;
+        cmd->reported.reports.items = &(struct command_report){
+            .worker_id = instance->target.worker->id, .pipeline_id = instance->pipeline_id, .epoch = 2,
+            .state = RUN_STALE, .error = command_text(cmd, TEXT("unreachable")) };
+        CHECK_INT(world_apply(&w, cmd), 0);
+        CHECK_STR(world_plan(&w), "");
+        if (returns) CHECK_INT(world_join(&w, "w1", 2), 0);
+        else world_pass(&w, w.policy.state_wait_ms);
+        (void)world_run(&w);
+        CHECK_STR(world_show(&w, "p0"), returns ? "p0 Deploying w1@3" : "p0 Deploying w2@3");
+        CHECK(!instance_is_on_other_disk(w.control, instance, instance->current.worker));
+        end(&w);
+    }
+}
+
 TEST(an_unsteady_worker_gets_back_what_only_its_disk_has)
 {
     struct world w;
