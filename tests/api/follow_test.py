@@ -359,6 +359,28 @@ def test_a_standby_that_finds_a_fence_says_so_and_publishes_nothing(world, tmp_p
     line.check()
 
 
+@pytest.mark.parametrize("is_fenced", [False, True])
+def test_after_a_broker_restart_the_standby_finds_only_a_real_fence(world, is_fenced):
+    broker, (one, two), line = world
+    if not broker.saves_sessions:
+        pytest.skip("this broker does not persist sessions")
+    link = Bridge(two.port).open()
+    pipeline = fenced_pair(broker, one, two, line, f"http://127.0.0.1:{link.port}")
+    if is_fenced:
+        link.cut()
+        one.process.wait_line(" standby_fenced ")
+    one.process.kill()
+    broker.restart()
+    two.assign(pipeline, 2, broker)
+    if is_fenced:
+        assert "its fence is at the broker" in two.process.wait_line(" standby_stale ")
+    else:
+        two.boss.wait("Report", pipeline_id=pipeline, epoch=2, state="running")
+        line.publish(2)
+        line.check()
+        link.cut()
+
+
 @pytest.mark.parametrize("is_fetched", [False, True])
 def test_the_source_of_an_interrupted_move_resumes_from_its_journal(world, tmp_path, is_fetched):
     broker, workers, line = world

@@ -27,6 +27,11 @@ static struct lane *lane_of(const struct instance *instance)
     }
     return first;
 }
+/* `found` has a bit per removed filter. The two control topics follow the marks, and only the first one existed. */
+static bool are_controls_right(uint32_t found, uint32_t marks_count)
+{
+    return found >> marks_count == 1;
+}
 static bool can_ask(const struct instance *instance, const struct lane *lane)
 {
     bool is_up = lane != NULL && (lane->phase == LANE_SUBSCRIBING || lane->phase == LANE_READY);
@@ -61,7 +66,7 @@ static void on_cleared(struct instance *instance, const char *refusal, uint32_t 
     instance->fence.hang_ups = 0;
     if (refusal != NULL) {
         refuse(instance, refusal, GIVE_RIGHT);
-    } else if (found >> MARKS != 1) {
+    } else if (!are_controls_right(found, MARKS)) {
         refuse(instance, "the broker does not tell what a session holds", "three coordinators or more, so that one is there");
     } else {
         instance->fence.is_clear = true;
@@ -135,14 +140,20 @@ static bool look(struct lane *lane)
         return true;
     }
     note_unread(instance, instance->fence.unread - 1);   /* first: this process may die with the answer */
-    return ask(lane, FENCE_LOOKING, &(struct connection_marks){ .removed = &topics[instance->fence.unread - 1], .removed_count = 1 });
+    /* A restarted mosquitto reports every filter under $perun as found until a client subscribes there. Subscribing
+     * to the first control topic ends that, and the two control results show whether the response can be trusted. */
+    const char *const removed[] = { topics[instance->fence.unread - 1], topics[MARKS], topics[MARKS + 1] };
+    struct connection_marks marks = { .added = &topics[MARKS], .added_count = 1,
+                                      .removed = removed, .removed_count = ARRAY_COUNT(removed) };
+    return ask(lane, FENCE_LOOKING, &marks);
 }
 /* While it closes the next instance looks again. */
 static void on_looked(struct instance *instance, const char *refusal, uint32_t found)
 {
     if (instance->is_closing) return;
     if (refusal != NULL) give_up(instance, refusal);
-    else if (found != 0) give_up(instance, "its fence is at the broker");
+    else if (!are_controls_right(found, 1)) give_up(instance, "the broker does not report which subscriptions exist");
+    else if ((found & 1) != 0) give_up(instance, "its fence is at the broker");
     else go_on(instance);
 }
 
