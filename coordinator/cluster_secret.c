@@ -16,7 +16,7 @@
 #define FILE_BYTES_MAX 4096u
 #define HASH_BYTES 32u
 
-_Static_assert(REPLOG_KEYS_MAX == AUTH_PEER_KEYS_MAX, "each secret makes one of both");
+_Static_assert(REPLOG_KEYS_MAX == SEAL_KEYS_MAX, "each secret makes one of both");
 
 /* ---- from a secret to keys ---- */
 
@@ -29,17 +29,13 @@ static void derive(struct text secret, const char *purpose, uint8_t out[HASH_BYT
 static void add(struct cluster_secret *out, struct text secret)
 {
     uint8_t hash[HASH_BYTES];
-    char http_key[AUTH_PEER_KEY_BYTES];
     if (out->count == REPLOG_KEYS_MAX) return;
     struct replog_key *key = &out->raft[out->count];
     derive(secret, "perun raft key", key->key);
     derive(secret, "perun raft key name", hash);
     memcpy(key->name, hash, sizeof key->name);
-    derive(secret, "perun http key", hash);
-    bytes_hex(http_key, hash, sizeof hash);
-    auth_peer_keys_add(&out->http, http_key);
+    seal_keys_add(&out->http, secret, NULL);
     explicit_bzero(hash, sizeof hash);
-    explicit_bzero(http_key, sizeof http_key);
     out->count++;
 }
 

@@ -1,4 +1,4 @@
-/* What makes a process a member of the cluster: a secret that all coordinators share. From it come the keys that they show to each other, on
+/* What makes a process a member of the cluster: a secret that all coordinators share. From it come the keys that authenticate them, on
  * the Raft port and by HTTP; the secret itself is never sent.
  *  - --cluster-secret-file names a file of one or two secrets, a line each: two while one replaces the other. It is made if it is missing.
  *  - Without it the keys of administrators are secrets, which all coordinators share anyway.
@@ -13,7 +13,7 @@
 
 struct cluster_secret {                  /* no memory of its own; cluster_secret_forget wipes it */
     struct replog_key raft[REPLOG_KEYS_MAX];
-    struct auth_peer_keys http;          /* of the same number */
+    struct seal_keys http;               /* of the same number */
     unsigned count;
     bool is_open;                        /* anybody can make these keys */
     bool is_new;                         /* its file was not there */

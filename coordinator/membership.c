@@ -23,7 +23,8 @@ struct answer {
 static void on_answer(void *arg, const struct http_response *response)
 {
     struct answer *answer = arg;
-    answer->status = response->error == 0 ? response->status : 0;
+    bool is_hello_refused = response->error == ERR_UNREACHABLE && response->status >= 400;
+    answer->status = response->error == 0 || is_hello_refused ? response->status : 0;
     text_append(&answer->body, response->body);
     answer->is_done = true;
 }
@@ -32,15 +33,13 @@ static void ask(struct net_loop *loop, const struct node_config *config, const c
 {
     struct text_builder url = { 0 }, body = { 0 };
     struct json_writer w = json_writer_of(&body);
-    const char *key = config->secret.http.shown;
-    struct http_header headers[] = { { "x-api-key", key } };
     json_begin_object(&w);
     if (config->options->raft_node_id != 0) json_field_u64(&w, "node_id", config->options->raft_node_id);
     json_field_cstr(&w, "address", config->own_url);
     json_field_cstr(&w, "raft_address", config->raft_address);
     json_end_object(&w);
-    text_append_format(&url, "%s/api/v1/cluster/members", member);
-    struct http_call call = { .method = HTTP_POST, .url = text_builder_cstr(&url), .headers = headers, .headers_count = ARRAY_COUNT(headers),
+    text_append_format(&url, "%s/internal/v1/members", member);
+    struct http_call call = { .method = HTTP_POST, .url = text_builder_cstr(&url), .seal_keys = &config->secret.http,
                               .content_type = API_JSON, .body = text_builder_view(&body), .timeout_ms = ASK_MS, .on_done = on_answer, .arg = out };
     (void)http_client_start(loop, &call);
     while (!out->is_done) (void)!net_loop_run_until(loop, &out->is_done, 2 * ASK_MS);

@@ -346,6 +346,7 @@ static int open_api(struct node *node, struct text_builder *why)
     const struct coordinator_options *o = node->config.options;
     node->api = api_new(&(struct api_options){
         .backend = &node->backend, .metrics = node->metrics, .data_dir = o->ephemeral ? NULL : o->data_dir, .rate_limit = o->rate_limit,
+        .sites = { .hosts = o->allow_host, .origins = o->allow_origin },
         .seed = rng_next(&node->rng) });
     open_sessions(node);
     node->hub = ws_hub_new(&(struct ws_hub_options){

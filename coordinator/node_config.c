@@ -6,6 +6,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/base/url.h"
+#include "common/net/site_policy.h"
 #include "coordinator/sessions/peer_http.h"
 
 #define KEY_FILE_BYTES_MAX (1u << 20)
@@ -184,6 +185,7 @@ int node_config_read(struct node_config *out, const struct coordinator_options *
     struct node_config config = { .options = options };
     int rc = check_options(options, why);
     if (rc == 0) rc = check_log(options, why);
+    if (rc == 0) rc = site_policy_validate(options->allow_host, options->allow_origin, why);
     if (rc == 0) rc = read_peers(&config, why);
     if (rc == 0) rc = read_own_id(&config, why);
     if (rc == 0) rc = node_config_keys(options, &config.keys, &config.secret, why);

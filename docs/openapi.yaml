@@ -14,7 +14,7 @@ info:
 # Codes that any route may answer; or any that has this flag; `key`: a role; `write`: no GET; `state`: it needs the replicated state.
 errors:
   any: [invalid_request, invalid_parameter, request_timeout, length_required, body_too_large, url_too_long, headers_too_large, internal, overloaded,
-        shutting_down]
+        shutting_down, forbidden]
   key: [invalid_api_key, forbidden]
   state: [not_ready, not_leader, outcome_unknown]
   write: [rate_limited]

@@ -60,6 +60,8 @@ static int check_options(const struct worker_options *o)
         return usage("--worker-id must be of letters, digits, '_', '.' and '-'", o->worker_id);
     if (is_set(o->advertise_address) && !url_is_address(o->advertise_address))
         return usage("--advertise-address must be a URL such as http://w1:9000, without a path", o->advertise_address);
+    OWNED(text_builder) why = { 0 };
+    if (site_policy_validate(o->allow_host, o->allow_origin, &why) != 0) return usage(text_builder_cstr(&why), NULL);
     int rc = check_pairs(o);
     return rc != 0 ? rc : check_coordinators(o);
 }
@@ -252,6 +254,9 @@ static int open_api(struct node *node)
     node->backend = node_backend(node);
     struct worker_api_options options = { .worker_id = node->worker_id,
                                           .api_key = node->options->api_key,
+                                          .sites = { .hosts = node->options->allow_host,
+                                                     .origins = node->options->allow_origin,
+                                                     .advertised = { node->options->advertise_address } },
                                           .is_standalone = node->is_standalone,
                                           .rate_limit = node->options->rate_limit,
                                           .metrics = node->metrics,

@@ -202,11 +202,20 @@ void api_headers_add(struct api_headers *headers, const char *name, const char *
     INVARIANT(headers->count < API_HEADERS_MAX);
     headers->items[headers->count++] = (struct http_header){ .name = name, .value = value };
 }
-void api_headers_add_cors(struct api_headers *headers)
+void api_headers_add_cors(struct api_headers *headers, const char *origin)
 {
-    api_headers_add(headers, "access-control-allow-origin", "*");
+    if (origin == NULL) return;
+    api_headers_add(headers, "access-control-allow-origin", origin);
+    api_headers_add(headers, "vary", "origin");
     api_headers_add(headers, "access-control-expose-headers",
                     "x-request-id, x-perun-node, x-perun-leader, x-perun-index, etag, idempotency-replayed, location, allow, retry-after");
+}
+void api_append_cors(struct text_builder *lines, const char *origin)
+{
+    struct api_headers headers = { 0 };
+    api_headers_add_cors(&headers, origin);
+    for (size_t i = 0; i < headers.count; i++)
+        text_append_format(lines, "%s: %s\r\n", headers.items[i].name, headers.items[i].value);
 }
 void api_append_error(struct text_builder *out, const char *message, const char *code, const char *request_id, const char *extra)
 {
@@ -241,12 +250,14 @@ void api_respond_error(struct http_request *request, const struct api_headers *h
     api_append_error(&body, message, code, request_id, extra);
     http_respond(request, status, headers->items, headers->count, API_JSON, text_builder_view(&body));
 }
-void api_respond_preflight(struct http_request *request, struct api_headers *headers)
+void api_respond_preflight(struct http_request *request, struct api_headers *headers, const char *cors_origin)
 {
-    api_headers_add(headers, "access-control-allow-methods", "GET, POST, PUT, DELETE, OPTIONS");
-    api_headers_add(headers, "access-control-allow-headers",
-                    "content-type, x-api-key, authorization, x-request-id, traceparent, if-match, idempotency-key");
-    api_headers_add(headers, "access-control-max-age", "600");
+    if (cors_origin != NULL) {
+        api_headers_add(headers, "access-control-allow-methods", "GET, POST, PUT, DELETE, OPTIONS");
+        api_headers_add(headers, "access-control-allow-headers",
+                        "content-type, x-api-key, authorization, x-request-id, traceparent, if-match, idempotency-key");
+        api_headers_add(headers, "access-control-max-age", "600");
+    }
     http_respond(request, 204, headers->items, headers->count, NULL, TEXT(""));
 }
 bool api_is_json_content(const struct http_request *request)

@@ -81,8 +81,10 @@ struct api_headers {                     /* values are borrowed until the answer
     size_t count;
 };
 void api_headers_add(struct api_headers *headers, const char *name, const char *value);
-/* The CORS headers that every answer carries. */
-void api_headers_add_cors(struct api_headers *headers);
+/* Adds the CORS headers for `origin`, the result of site_policy_cors_origin. NULL adds nothing. */
+void api_headers_add_cors(struct api_headers *headers, const char *origin);
+/* Appends the CORS headers as lines, for on_refuse. */
+void api_append_cors(struct text_builder *lines, const char *origin);
 
 #define API_JSON "application/json"
 /* Appends {"error":"…","code":"…","request_id":"…"<extra>}; extra is "" or begins with a comma: ,"limit_bytes":5 */
@@ -91,7 +93,7 @@ void api_append_error(struct text_builder *out, const char *message, const char 
 void api_respond_error(struct http_request *request, const struct api_headers *headers, unsigned status, const char *message,
                        const char *code, const char *request_id, const char *extra);
 /* 204 for OPTIONS: what a browser asks before it sends. */
-void api_respond_preflight(struct http_request *request, struct api_headers *headers);
+void api_respond_preflight(struct http_request *request, struct api_headers *headers, const char *cors_origin);
 /* Of /livez and /readyz: {"status":good or bad,"role":…,"checks":[{"name":…,"ok":…,"detail":…}]}. False: one of them is not ok. */
 struct api_check {
     const char *name;

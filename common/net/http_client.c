@@ -17,6 +17,16 @@ enum client_state {
     CLIENT_HEAD, CLIENT_LENGTH, CLIENT_TO_END, CLIENT_CHUNK_SIZE, CLIENT_CHUNK_DATA, CLIENT_CHUNK_END, CLIENT_TRAILER, CLIENT_DONE,
 };
 
+/* The response that a call waits for. A sealed call passes through all three stages in order. */
+enum client_stage { STAGE_GRANT, STAGE_SEALED, STAGE_PLAIN };
+
+struct sealed_call {
+    struct seal_client client;
+    struct url url;
+    struct bytes_buffer request;
+    uint64_t deadline_ms;
+};
+
 struct http_client_request {
     struct net_loop *loop;
     struct loop_member member;
@@ -27,6 +37,8 @@ struct http_client_request {
     struct bytes_buffer in;
     size_t scanned;
     enum client_state state;
+    enum client_stage stage;
+    struct sealed_call *sealed;          /* NULL for a plain call */
     struct http_head head;
     char *head_copy;
     uint64_t left;                       /* of the body, or of the chunk */
@@ -36,6 +48,8 @@ struct http_client_request {
     const char *refusal;
     struct loop_task done_task;
 };
+
+static void finish_response(struct http_client_request *r);
 
 static void report_done(void *arg)
 {
@@ -49,6 +63,10 @@ static void report_done(void *arg)
         .headers_count = has_status ? r->head.headers_count : 0,
         .body = text_slice((const char *)r->body.data, r->body.length),
     };
+    if (r->stage != STAGE_PLAIN) {               /* the content is not authenticated */
+        response.headers_count = 0;
+        response.body = TEXT("");
+    }
     r->call.on_done(r->call.arg, &response);
     loop_member_remove(&r->member);
     bytes_buffer_free(&r->out);
@@ -56,13 +74,30 @@ static void report_done(void *arg)
     bytes_buffer_free(&r->body);
     free(r->head_copy);
     free(r->origin);
+    if (r->sealed != NULL) {
+        bytes_buffer_free(&r->sealed->request);
+        explicit_bzero(r->sealed, sizeof *r->sealed);
+        free(r->sealed);
+    }
     free(r);
 }
 
 /* Both ends know where the next request begins. */
 static bool is_reusable(const struct http_client_request *r)
 {
-    return r->origin != NULL && r->head.keep_alive && r->in.length == 0 && connection_unsent_bytes(r->connection) == 0;
+    return r->connection != NULL && r->head.keep_alive && r->in.length == 0 &&
+           connection_unsent_bytes(r->connection) == 0;
+}
+
+static void release_connection(struct http_client_request *r, bool is_complete)
+{
+    if (is_complete && r->origin != NULL && is_reusable(r)) {
+        idle_connection_put(r->connection, r->origin);
+    } else if (r->connection != NULL) {
+        connection_abort(r->connection);
+        connection_detach(r->connection);
+    }
+    r->connection = NULL;
 }
 
 static void end(struct http_client_request *r, int error)
@@ -70,13 +105,7 @@ static void end(struct http_client_request *r, int error)
     if (r->state == CLIENT_DONE) return;
     r->state = CLIENT_DONE;
     r->error = error;
-    if (r->connection != NULL && error == 0 && is_reusable(r)) {
-        idle_connection_put(r->connection, r->origin);
-    } else if (r->connection != NULL) {
-        connection_abort(r->connection);
-        connection_detach(r->connection);
-    }
-    r->connection = NULL;
+    release_connection(r, error == 0);
     loop_task_post(r->loop, &r->done_task);
 }
 
@@ -88,7 +117,9 @@ static bool take_body(struct http_client_request *r, struct text piece)
         if (piece.length > 0) r->call.on_piece(r->call.arg, piece);      /* may cancel */
         return r->state != CLIENT_DONE;
     }
-    if (r->body_bytes > r->call.answer_bytes_max) {
+    size_t bytes_max = r->stage == STAGE_GRANT ? 0 : r->call.answer_bytes_max;
+    if (r->stage != STAGE_PLAIN) bytes_max += SEAL_OVERHEAD_BYTES_MAX;
+    if (r->body_bytes > bytes_max) {
         end(r, ERR_TOO_BIG);
         return false;
     }
@@ -137,10 +168,9 @@ static bool take_line(struct http_client_request *r)
     } else if (r->state == CLIENT_CHUNK_END) {
         if (line.length > 0) end(r, ERR_PROTOCOL);
         else r->state = CLIENT_CHUNK_SIZE;
-    } else if (line.length == 0) {
-        end(r, 0);
     }
     bytes_buffer_consume(&r->in, (size_t)(line_feed - data) + 1);
+    if (r->state == CLIENT_TRAILER && line.length == 0) finish_response(r);
     return r->state != CLIENT_DONE;
 }
 
@@ -148,7 +178,8 @@ static bool take_line(struct http_client_request *r)
 static void choose_framing(struct http_client_request *r)
 {
     const struct http_head *head = &r->head;
-    bool is_bodiless = r->call.method == HTTP_HEAD || head->status == 204 || head->status == 304;
+    bool is_head = r->call.method == HTTP_HEAD && r->stage == STAGE_PLAIN;
+    bool is_bodiless = is_head || head->status == 204 || head->status == 304;
     if (r->call.on_piece != NULL) connection_set_deadline(r->connection, 0);
     if (is_bodiless) r->state = CLIENT_LENGTH;
     else if (head->is_chunked) r->state = CLIENT_CHUNK_SIZE;
@@ -191,7 +222,7 @@ static void process(struct http_client_request *r)
         case CLIENT_LENGTH:
         case CLIENT_TO_END:
             goes_on = move_body(r) && r->left == 0;
-            if (goes_on) end(r, 0);
+            if (goes_on) finish_response(r);
             break;
         case CLIENT_CHUNK_DATA:
             goes_on = move_body(r) && r->left == 0;
@@ -236,7 +267,8 @@ static void on_closed(void *self)
     /* A server judges our certificate when we may have sent the request already: it has not read it. */
     bool was_open = r->connection->was_open && r->refusal == NULL, is_whole = r->state == CLIENT_TO_END;
     r->connection = NULL;
-    end(r, is_whole ? 0 : was_open ? ERR_CLOSED : ERR_UNREACHABLE);
+    if (is_whole) finish_response(r);
+    else end(r, was_open ? ERR_CLOSED : ERR_UNREACHABLE);
 }
 
 static const struct connection_events client_events = {
@@ -279,6 +311,7 @@ static void connect_to(struct http_client_request *r, const struct url *url)
         INVARIANT(r->call.tls == NULL);
         struct text_builder origin = { 0 };
         text_append_format(&origin, "%s://%s", url->is_tls ? "https" : "http", url->authority);
+        free(r->origin);
         r->origin = text_builder_take(&origin);
         r->connection = idle_connection_take(r->loop, r->origin, &client_events, r);
     }
@@ -290,11 +323,90 @@ static void connect_to(struct http_client_request *r, const struct url *url)
     else connection_dial(r->connection, url->host, url->port, url->is_tls);
 }
 
+/* ---- sealed calls ---- */
+static void append_seal_step(struct http_client_request *r, const char *path, const struct bytes_buffer *body)
+{
+    struct http_call post = { .method = HTTP_POST, .content_type = SEAL_CONTENT_TYPE,
+                              .body = text_slice((const char *)body->data, body->length),
+                              .is_persistent = r->stage == STAGE_GRANT || r->call.is_persistent };
+    r->sealed->url.target = path;
+    append_request(&r->out, &post, &r->sealed->url);
+}
+
+/* Sets the serialized request aside and queues the hello in its place. */
+static void begin_sealed_call(struct http_client_request *r, const struct url *url)
+{
+    OWNED(bytes_buffer) hello = { 0 };
+    INVARIANT(r->call.on_piece == NULL && r->call.timeout_ms > 0);
+    r->sealed = mem_zalloc(sizeof *r->sealed);
+    r->sealed->url = *url;
+    r->sealed->request = r->out;
+    r->sealed->deadline_ms = net_loop_now_ms(r->loop) + r->call.timeout_ms;
+    r->out = (struct bytes_buffer){ 0 };
+    r->stage = STAGE_GRANT;
+    seal_hello(&r->sealed->client, r->call.seal_keys, &hello);
+    append_seal_step(r, SEAL_HELLO_PATH, &hello);
+}
+
+static void expect_response(struct http_client_request *r, enum client_stage stage)
+{
+    r->stage = stage;
+    r->state = CLIENT_HEAD;
+    r->body_bytes = 0;
+    mem_free_at(&r->head_copy);
+    bytes_buffer_free(&r->in);
+}
+
+static void send_sealed_request(struct http_client_request *r)
+{
+    struct sealed_call *sealed = r->sealed;
+    if (!seal_request(&sealed->client, bytes_buffer_view(&r->body), &sealed->request)) {
+        r->refusal = r->head.status >= 500 ? "the server is unavailable" : "the server does not hold the shared key";
+        end(r, ERR_UNREACHABLE);
+        return;
+    }
+    if (!is_reusable(r)) release_connection(r, false);
+    expect_response(r, STAGE_SEALED);
+    bytes_buffer_free(&r->body);
+    append_seal_step(r, SEAL_CALL_PATH, &sealed->request);
+    bytes_buffer_free(&sealed->request);
+    uint64_t now_ms = net_loop_now_ms(r->loop);
+    r->call.timeout_ms = sealed->deadline_ms > now_ms ? (uint32_t)(sealed->deadline_ms - now_ms) : 1;
+    if (r->connection != NULL) on_open(r);
+    else connect_to(r, &sealed->url);
+}
+
+/* An unauthenticated refusal leaves the outcome unknown. Retrying on it would let a relay duplicate a write. */
+static void open_sealed_response(struct http_client_request *r)
+{
+    if (seal_open_response(&r->sealed->client, &r->body)) {
+        release_connection(r, true);
+        expect_response(r, STAGE_PLAIN);
+        r->in = r->body;
+        r->body = (struct bytes_buffer){ 0 };
+        process(r);
+    } else {
+        r->refusal = "the response is not authenticated";
+    }
+    if (r->state != CLIENT_DONE) end(r, ERR_PROTOCOL);
+}
+
+static void finish_response(struct http_client_request *r)
+{
+    switch (r->stage) {
+    case STAGE_GRANT: send_sealed_request(r); return;
+    case STAGE_SEALED: open_sealed_response(r); return;
+    case STAGE_PLAIN: end(r, 0); return;
+    }
+}
+
+/* ---- calls ---- */
 struct http_client_request *http_client_start(struct net_loop *loop, const struct http_call *call)
 {
     struct http_client_request *r = mem_zalloc(sizeof *r);
     r->loop = loop;
     r->call = *call;
+    r->stage = STAGE_PLAIN;
     if (r->call.answer_bytes_max == 0) r->call.answer_bytes_max = ANSWER_BYTES_MAX_DEFAULT;
     loop_task_init(&r->done_task, report_done, r);
     loop_member_add(loop, &r->member, on_loop_stop);
@@ -309,6 +421,8 @@ struct http_client_request *http_client_start(struct net_loop *loop, const struc
         return r;
     }
     append_request(&r->out, call, &url);
+    if (call->seal_keys != NULL) begin_sealed_call(r, &url);
+    r->call.seal_keys = NULL;
     r->call.url = NULL;
     r->call.headers = NULL;
     r->call.body = TEXT("");

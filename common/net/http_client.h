@@ -31,6 +31,9 @@ struct http_call {                       /* copied by http_client_start, strings
     struct tls_context *tls;             /* borrowed until on_done; NULL: that of the loop */
     bool is_persistent;                  /* may use the connection of an earlier such call (RFC 9112, section 9.3); only without `tls`.
                                             If the server closes that just then: ERR_CLOSED, and nothing is repeated */
+    /* Makes this a sealed call (seal.h); not for streams. If the server proves none of the keys, the call fails with
+     * ERR_UNREACHABLE and the status of the server's reply. */
+    const struct seal_keys *seal_keys;
     uint32_t timeout_ms;                 /* whole call; streams: until the headers */
     size_t answer_bytes_max;             /* 0: 64 MiB */
     http_piece_fn on_piece;              /* not NULL: the body arrives here in pieces and response.body stays empty */

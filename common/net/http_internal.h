@@ -27,6 +27,7 @@ struct http_server {
     void (*done)(void *arg);
     void *done_arg;
     struct loop_task done_task;
+    struct seal_server seal;
 };
 
 enum http_state {
@@ -65,6 +66,8 @@ struct http_request {
     bool is_upgrade;
     bool is_chunked;                     /* stream with chunked framing */
     bool is_stream_muted;                /* answer to HEAD */
+    bool is_sealed;
+    uint8_t response_key[SEAL_KEY_BYTES];
     void *user;
 };
 

@@ -112,6 +112,11 @@ bool http_request_is_upgrade(const struct http_request *request)
     return request->is_upgrade;
 }
 
+bool http_request_is_sealed(const struct http_request *request)
+{
+    return request->is_sealed;
+}
+
 void *http_request_user(const struct http_request *request)
 {
     return request->user;
@@ -153,6 +158,24 @@ static bool has_no_body(unsigned status)
     return status < 200 || status == 204 || status == 304;
 }
 
+/* Writes a complete response. The response to a sealed request becomes the encrypted body of a 200 response. */
+static void write_response(const struct http_request *request, struct text_builder *response, bool keep_alive)
+{
+    struct bytes_buffer sealed = { 0 };
+    struct http_connection *hc = request->connection;
+    if (request->is_sealed) {
+        bytes_buffer_append(&sealed, response->data, response->length);
+        seal_encrypt(request->response_key, &sealed);
+        text_builder_clear(response);
+        append_head(response, hc, 200, NULL, 0, SEAL_CONTENT_TYPE);
+        append_header(response, "connection", keep_alive ? "keep-alive" : "close");
+        text_append_format(response, "content-length: %zu\r\n\r\n", sealed.length);
+        text_append(response, text_slice((const char *)sealed.data, sealed.length));
+        bytes_buffer_free(&sealed);
+    }
+    connection_write_text(hc->connection, text_builder_view(response));
+}
+
 void http_respond(struct http_request *request, unsigned status, const struct http_header *headers, size_t headers_count,
                   const char *content_type, struct text body)
 {
@@ -165,7 +188,7 @@ void http_respond(struct http_request *request, unsigned status, const struct ht
     append_header(&out, "connection", keep_alive ? "keep-alive" : "close");
     text_append_cstr(&out, "\r\n");
     if (request->head.method != HTTP_HEAD && !has_no_body(status)) text_append(&out, body);
-    connection_write_text(hc->connection, text_builder_view(&out));
+    write_response(request, &out, keep_alive);
     http_connection_next(hc, keep_alive);
 }
 
@@ -202,7 +225,7 @@ void http_refuse(struct http_connection *hc, const struct http_problem *problem,
     if (request->head.method != HTTP_HEAD) text_append(&out, text_builder_view(&body));
     log_event(EVENT_HTTP_REFUSED, "peer=%s status=%u code=%s", hc->connection->peer, problem->status, problem->code);
     hc->state = HTTP_ENDING;
-    connection_write_text(hc->connection, text_builder_view(&out));
+    write_response(request, &out, false);
     connection_finish(hc->connection, LAST_FLUSH_MS);
     arena_free(&empty.arena);
     http_request_free(hc->request);

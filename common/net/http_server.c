@@ -64,9 +64,18 @@ static bool refuse(struct http_connection *hc, unsigned status, const char *code
     return false;
 }
 
+/* Browsers send Origin with every POST. They are excluded because a cluster without a secret uses a well-known key. */
+static bool is_seal_step(const struct http_connection *hc, const char *path)
+{
+    const struct http_request *request = hc->request;
+    return hc->server->handler->seal_keys != NULL && request->head.method == HTTP_POST &&
+           text_is(request->path, path) && http_head_value(&request->head, "origin") == NULL;
+}
+
 static size_t body_limit(struct http_connection *hc)
 {
     const struct http_handler *handler = hc->server->handler;
+    if (is_seal_step(hc, SEAL_CALL_PATH)) return LIMIT_BODY_BATCH_BYTES_MAX + SEAL_OVERHEAD_BYTES_MAX;
     if (hc->request->head.length <= LIMIT_BODY_BYTES_MAX || handler->body_bytes_max == NULL) return LIMIT_BODY_BYTES_MAX;
     return handler->body_bytes_max(handler->self, hc->request->head.method, hc->request->path);
 }
@@ -76,8 +85,10 @@ static bool check_head(struct http_connection *hc)
 {
     struct http_request *request = hc->request;
     struct http_server *server = hc->server;
-    if (server->is_draining) return refuse(hc, 503, "shutting_down", "this process is shutting down");
-    request->is_upgrade = websocket_is_handshake(request);
+    /* A sealed call is refused after decryption, so that its client can trust the refusal. */
+    if (server->is_draining && !is_seal_step(hc, SEAL_CALL_PATH))
+        return refuse(hc, 503, "shutting_down", "this process is shutting down");
+    request->is_upgrade = !request->is_sealed && websocket_is_handshake(request);
     if (hc->is_reserve && !request->is_upgrade &&
         (server->handler->may_use_reserve == NULL || !server->handler->may_use_reserve(server->handler->self, request)))
         return refuse(hc, 503, "overloaded", "too many connections");
@@ -85,6 +96,19 @@ static bool check_head(struct http_connection *hc)
     if (request->head.length <= limit) return true;
     struct http_problem too_large = { .status = 413, .code = "body_too_large", .text = "the body is over the limit" };
     http_refuse(hc, &too_large, limit);
+    return false;
+}
+
+/* Moves the first `length` bytes of *source into the head of the request. Returns false if the request was refused. */
+static bool parse_head(struct http_connection *hc, struct bytes_buffer *source, size_t length)
+{
+    struct http_problem why;
+    struct http_request *request = hc->request;
+    char *copy = arena_strndup(&request->arena, (const char *)source->data, length);
+    bytes_buffer_consume(source, length);
+    if (http_head_read_request(copy, length, &request->head, &why) && http_request_split_target(request, &why))
+        return check_head(hc);
+    http_refuse(hc, &why, 0);
     return false;
 }
 
@@ -113,14 +137,8 @@ static bool read_head(struct http_connection *hc)
     struct http_request *request = mem_zalloc(sizeof *request);
     request->connection = hc;
     hc->request = request;
-    char *copy = arena_strndup(&request->arena, bytes.data, length);
-    bytes_buffer_consume(&hc->in, length);
     hc->scanned = 0;
-    if (!http_head_read_request(copy, length, &request->head, &why) || !http_request_split_target(request, &why)) {
-        http_refuse(hc, &why, 0);
-        return false;
-    }
-    if (!check_head(hc)) return false;
+    if (!parse_head(hc, &hc->in, length)) return false;
     hc->body_left = request->head.length;
     hc->body_since_ms = net_loop_now_ms(hc->server->loop);
     hc->head_since_ms = 0;
@@ -128,6 +146,32 @@ static bool read_head(struct http_connection *hc)
     if (hc->body_left > hc->in.length && http_head_has_token(&request->head, "expect", "100-continue"))
         connection_write(hc->connection, ANSWER_CONTINUE, sizeof ANSWER_CONTINUE - 1);
     return true;
+}
+
+static bool answer_hello(struct http_connection *hc)
+{
+    OWNED(bytes_buffer) grant = { 0 };
+    struct bytes hello = bytes_buffer_view(&hc->request->body);
+    if (!seal_grant(&hc->server->seal, hc->server->handler->seal_keys, hello, clock_monotonic_ms(), &grant))
+        return refuse(hc, 401, "invalid_api_key", "the caller and this process have no secret in common");
+    http_respond(hc->request, 200, NULL, 0, SEAL_CONTENT_TYPE, text_slice((const char *)grant.data, grant.length));
+    return true;
+}
+
+/* Replaces the request with the request that is encrypted in its body. Returns false if the request was refused. */
+static bool unseal(struct http_connection *hc)
+{
+    struct http_request *request = hc->request;
+    bool keep_alive = request->head.keep_alive;
+    request->is_sealed = seal_open_request(&hc->server->seal, hc->server->handler->seal_keys, clock_monotonic_ms(),
+                                           &request->body, request->response_key);
+    if (!request->is_sealed) return refuse(hc, 401, "invalid_api_key", "the call is forged, expired or replayed");
+    size_t scanned = 0, length = http_head_end(http_request_body(request), &scanned);
+    if (length == 0 || length == HTTP_HEAD_BROKEN) return refuse(hc, 400, "invalid_request", "the call is not HTTP");
+    request->head = (struct http_head){ 0 };
+    if (!parse_head(hc, &request->body, length)) return false;
+    request->head.keep_alive = keep_alive;
+    return request->head.length == request->body.length || refuse(hc, 400, "invalid_request", "wrong content-length");
 }
 
 static bool read_body(struct http_connection *hc)
@@ -142,6 +186,8 @@ static bool read_body(struct http_connection *hc)
     if (hc->body_left > 0) return false;
     request->received_ns = clock_monotonic_ns();
     hc->state = HTTP_ANSWERING;
+    if (is_seal_step(hc, SEAL_HELLO_PATH)) return answer_hello(hc);
+    if (is_seal_step(hc, SEAL_CALL_PATH) && !unseal(hc)) return false;
     hc->server->handler->on_request(hc->server->handler->self, request);
     return true;
 }

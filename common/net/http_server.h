@@ -6,6 +6,7 @@
 #include "common/base/metrics.h"
 #include "common/base/text.h"
 #include "common/net/loop.h"
+#include "common/net/seal.h"
 #include "common/net/websocket.h"
 
 struct http_server;
@@ -37,6 +38,9 @@ struct http_handler {                    /* borrowed until the server is closed;
     /* The last LIMIT_CONNECTIONS_RESERVED connections are for WebSocket handshakes and what this lets pass (a peer's forwarded
      * request); everything else gets 503 there. Called with the head only. NULL: handshakes only. */
     bool (*may_use_reserve)(void *self, const struct http_request *request);
+    /* Keys for sealed calls (seal.h), or NULL. on_request receives the decrypted request, and http_respond encrypts
+     * the response. Streams and upgrades cannot be sealed. */
+    const struct seal_keys *seal_keys;
 };
 
 struct http_server_options {
@@ -77,6 +81,7 @@ struct text http_request_body(const struct http_request *request);
 const char *http_request_peer(const struct http_request *request);        /* numeric address of the client, without port */
 uint64_t http_request_age_us(const struct http_request *request);         /* since its last byte */
 bool http_request_is_upgrade(const struct http_request *request);         /* a WebSocket handshake waits for http_upgrade */
+bool http_request_is_sealed(const struct http_request *request);          /* the sender holds one of the seal_keys */
 void *http_request_user(const struct http_request *request);
 void http_request_set_user(struct http_request *request, void *user);
 /* What came (method, target, headers, body) as an object of the caller's own, for who wants to read it after the client has left. `request` is

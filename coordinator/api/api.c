@@ -28,6 +28,27 @@ static const struct route route_handlers[] = {
 };
 
 /* ---- a request comes in ---- */
+/* Members and keys change at run time, so the result is valid for this loop iteration only. */
+static struct site_policy current_sites(const struct api *api)
+{
+    const struct backend *backend = api->backend;
+    struct site_policy sites = api->sites;
+    sites.has_keys = backend->keys.count > 0;
+    sites.advertised[0] = backend->own_url;
+    for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++) sites.advertised[id] = backend->address(backend->self, id);
+    return sites;
+}
+
+static bool is_site_ok(struct request *req)
+{
+    OWNED(text_builder) why = { 0 };
+    struct site_policy sites = current_sites(req->api);
+    req->cors_origin = site_policy_cors_origin(&sites, req->received);
+    if (site_policy_admits(&sites, req->received, &why)) return true;
+    request_fail(req, 403, "forbidden", "%s", text_builder_cstr(&why));
+    return false;
+}
+
 static bool find_route(struct request *req)
 {
     struct api_match match;
@@ -61,7 +82,8 @@ static bool is_key_ok(struct request *req)
     struct text key = { 0 };
     const char *actor = "anonymous";
     (void)http_request_header(req->received, "x-api-key", &key);
-    bool is_peer = auth_is_peer(&req->backend->peer_keys, key);
+    /* The cluster secret opens peer routes only. A forwarded request is authorized by its client's key. */
+    bool is_peer = (req->handler->flags & ROUTE_PEER) != 0 && http_request_is_sealed(req->received);
     req->role = is_peer ? API_ROLE_ADMIN : api_role_of(req->backend->keys.items, req->backend->keys.count, key, &actor);
     if (is_peer) actor = "coordinator";
     if (req->role != API_ROLE_NONE) (void)snprintf(req->actor, sizeof req->actor, "%s", actor);
@@ -125,10 +147,11 @@ bool api_read_body(struct request *req)
 static void on_request(void *self, struct http_request *http)
 {
     struct request *req = request_new(self, http);
+    if (!is_site_ok(req)) return;
     if (req->method == HTTP_OPTIONS) {
         request_add_common_headers(req);
         http_request_set_user(http, NULL);
-        api_respond_preflight(http, &req->headers);
+        api_respond_preflight(http, &req->headers, req->cors_origin);
         request_free(req);
         return;
     }
@@ -163,7 +186,8 @@ static void on_refuse(void *self, struct http_request *http, struct text_builder
     api_request_id(http, &api->rng, request_id);
     text_append_format(extra_headers, "x-request-id: %s\r\nx-perun-node: %u\r\nx-perun-leader: %u\r\nx-perun-index: %llu\r\n", request_id,
                        status.id, status.leader_id, (unsigned long long)status.applied_index);
-    text_append_cstr(extra_headers, "access-control-allow-origin: *\r\n");
+    struct site_policy sites = current_sites(api);
+    api_append_cors(extra_headers, site_policy_cors_origin(&sites, http));
 }
 
 /* ---- life ---- */
@@ -173,13 +197,15 @@ struct api *api_new(const struct api_options *options)
     api->backend = options->backend;
     api->metrics = options->metrics;
     api->data_dir = options->data_dir;
+    api->sites = options->sites;
     rate_limit_init(&api->rate_limit, options->rate_limit);
     rng_init(&api->rng, options->seed);
     list_init(&api->requests);
     list_init(&api->waiting);
     list_init(&api->streams);
     api->http_handler = (struct http_handler){ .self = api, .on_request = on_request, .on_gone = on_gone, .body_bytes_max = body_bytes_max,
-                                                .websocket_path = WS_PATH, .on_refuse = on_refuse };
+                                                .websocket_path = WS_PATH, .on_refuse = on_refuse,
+                                                .seal_keys = &api->backend->peer_keys };
     return api;
 }
 

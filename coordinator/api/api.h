@@ -6,6 +6,7 @@
 #include "common/base/rng.h"
 #include "common/net/http_server.h"
 #include "common/net/rate_limit.h"
+#include "common/net/site_policy.h"
 #include "coordinator/api/compile.h"
 #include "coordinator/api/request.h"
 #include "coordinator/sessions/auth.h"
@@ -19,6 +20,7 @@ struct api_options {
     struct metrics *metrics;           /* borrowed */
     const char *data_dir;              /* borrowed; NULL: memory only */
     uint64_t rate_limit;               /* 0: none */
+    struct site_policy sites;          /* the configured hosts and origins */
     uint64_t seed;
 };
 
@@ -28,6 +30,7 @@ struct api {
     struct ws_hub *hub;                /* borrowed; set by who makes it */
     const char *data_dir;
     struct rate_limit rate_limit;
+    struct site_policy sites;
     struct rng rng;
     struct http_server *server;
     struct http_handler http_handler;

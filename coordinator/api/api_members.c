@@ -169,7 +169,7 @@ static void on_leader_said(void *arg, const struct http_response *response)
 }
 
 /* Only the leader knows log positions; without it the rest is told. False: there is no other one to ask. */
-static bool ask_leader(const struct request *req, const char *path, http_done_fn on_done, void *arg)
+static bool ask_leader(const struct request *req, const char *node_id, http_done_fn on_done, void *arg)
 {
     struct replog_status status = backend_status(req->backend);
     const struct backend *backend = req->backend;
@@ -177,21 +177,19 @@ static bool ask_leader(const struct request *req, const char *path, http_done_fn
     const char *address = is_other ? backend->address(backend->self, status.leader_id) : NULL;
     if (address == NULL) return false;
     OWNED(text_builder) url = { 0 };
-    char node[12];
-    (void)snprintf(node, sizeof node, "%u", req->backend->node_id);
-    text_append_format(&url, "%s%s", address, path);
-    const char *key = req->backend->peer_keys.shown;
-    struct http_header headers[] = { { "x-request-id", req->request_id }, { "x-perun-forwarded", node }, { "x-api-key", key },
-                                     { "x-perun-peer-key", key } };
+    text_append_format(&url, "%s/internal/v1/members", address);
+    if (node_id != NULL) text_append_format(&url, "/%s", node_id);
+    struct http_header headers[] = { { "x-request-id", req->request_id } };
     struct http_call call = { .method = HTTP_GET, .url = text_builder_cstr(&url), .headers = headers, .headers_count = ARRAY_COUNT(headers),
-                              .timeout_ms = ASK_LEADER_MS, .on_done = on_done, .arg = arg };
+                              .seal_keys = &backend->peer_keys, .timeout_ms = ASK_LEADER_MS,
+                              .on_done = on_done, .arg = arg };
     (void)http_client_start(req->backend->loop, &call);
     return true;
 }
 
 void api_members_list(struct request *req)
 {
-    if (!ask_leader(req, req->path, on_leader_said, req)) respond_here(req);
+    if (!ask_leader(req, req->args[0], on_leader_said, req)) respond_here(req);
 }
 
 /* ---- the same for streams: one question to the leader serves all that wait for it ---- */
@@ -220,7 +218,7 @@ void api_members_for_streams(const struct request *req)
 {
     struct api *api = req->api;
     if (api->is_asking_for_members) return;
-    api->is_asking_for_members = ask_leader(req, "/api/v1/cluster/members", on_leader_said_for_streams, api);
+    api->is_asking_for_members = ask_leader(req, NULL, on_leader_said_for_streams, api);
     if (!api->is_asking_for_members) stream_own_view(api);
 }
 
@@ -310,6 +308,22 @@ void api_member_add(struct request *req)
     add(req, (uint32_t)node_id, url, raft_address.length > 0 ? arena_text(&req->arena, raft_address).data : usual, is_spare);
     free(url);
     free(usual);
+}
+
+/* ---- peer routes: followers read the leader's view, and new coordinators join ---- */
+void api_internal_members_list(struct request *req)
+{
+    respond_members(req);
+}
+
+void api_internal_member_get(struct request *req)
+{
+    respond_member(req);
+}
+
+void api_internal_member_add(struct request *req)
+{
+    api_member_add(req);
 }
 
 /* ---- POST /members/{node_id}/promote ---- */

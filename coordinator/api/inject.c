@@ -81,9 +81,12 @@ static struct http_client_request *call_worker(struct request *req, const struct
     text_append_format(&url, "%.*s/api/v1/pipelines/%s/%s", TEXT_ARGS(address), pipeline_id, verb);
     struct called *called = mem_zalloc(sizeof *called);          /* not of req: a trace calls for hours */
     *called = (struct called){ .worker_id = mem_strdup(worker->id), .done = done, .arg = arg };
+    struct seal_keys keys = { 0 };
+    if (text_of(worker->api_key).length > 0) seal_keys_add(&keys, text_of(worker->api_key), worker->id);
     struct http_header headers[] = { { "x-request-id", req->request_id }, { "x-api-key", worker->api_key } };
     struct http_call call = { .method = body.length == 0 ? HTTP_GET : HTTP_POST, .url = text_builder_cstr(&url), .headers = headers,
                               .headers_count = worker->api_key == NULL ? 1 : 2, .content_type = body.length == 0 ? NULL : API_JSON, .body = body,
+                              .seal_keys = keys.count > 0 ? &keys : NULL,
                               .timeout_ms = timeout_ms, .on_done = on_answer, .arg = called };
     return http_client_start(req->backend->loop, &call);
 }

@@ -42,11 +42,10 @@ static bool is_read(const struct request *req)
 /* A peer says that it has checked the client's rate, and how long the answer may take. */
 static void take_peer_headers(struct request *req)
 {
-    struct text value, key;
+    struct text value;
     uint64_t left_ms;
     if (!http_request_header(req->received, "x-perun-forwarded", &value)) return;
-    (void)http_request_header(req->received, "x-perun-peer-key", &key);
-    if (!auth_is_peer(&req->backend->peer_keys, key)) return;
+    if (!http_request_is_sealed(req->received)) return;
     req->is_forwarded = true;
     if (!http_request_header(req->received, "x-perun-deadline-ms", &value) || text_parse_u64(value, LIMIT_REQUEST_DEADLINE_MS, &left_ms) != 0) return;
     if (left_ms < FORWARDED_DEADLINE_MS_MIN) left_ms = FORWARDED_DEADLINE_MS_MIN;
@@ -154,7 +153,7 @@ void request_add_common_headers(struct request *req)
     header_number(req, "x-perun-node", req->backend->node_id);
     header_number(req, "x-perun-leader", status.leader_id);
     header_number(req, "x-perun-index", status.applied_index);
-    api_headers_add_cors(&req->headers);
+    api_headers_add_cors(&req->headers, req->cors_origin);
     request_header(req, "vary", "accept-encoding");
 }
 
@@ -187,7 +186,7 @@ static bool pack(struct text body, struct bytes_buffer *out)
 
 static void log_request(const struct request *req, unsigned status)
 {
-    bool is_quiet = is_read(req) || req->method == HTTP_OPTIONS || req->handler == NULL || (req->handler->flags & (ROUTE_PEER | ROUTE_UNLIMITED)) != 0;
+    bool is_quiet = is_read(req) || req->method == HTTP_OPTIONS || req->handler == NULL || (req->handler->flags & ROUTE_UNLIMITED) != 0;
     log_event(is_quiet ? EVENT_HTTP_READ : EVENT_HTTP_WRITE, "method=%s path=%s status=%u ms=%" PRIu64 " actor=%s request_id=%s",
               http_method_name(req->method), log_quote(req->path), status, (clock_monotonic_ns() / 1000 - req->started_us) / 1000,
               log_quote(req->actor), req->request_id);
@@ -247,7 +246,7 @@ void request_respond_as(struct request *req, unsigned status, const char *conten
 /* Without a leader the replicated state stands still, whatever happens to the workers: each read of it says since when. */
 static uint64_t stale_since_ms(const struct request *req, unsigned status)
 {
-    if (!is_read(req) || status != 200 || req->handler == NULL || (req->handler->flags & (ROUTE_LOCAL | ROUTE_PEER)) != 0) return 0;
+    if (!is_read(req) || status != 200 || req->handler == NULL || (req->handler->flags & ROUTE_LOCAL) != 0) return 0;
     return backend_status(req->backend).leader_id == 0 ? req->backend->leaderless_since_ms : 0;
 }
 
@@ -531,14 +530,15 @@ static void send_on(struct request *req, const struct replog_status *status, con
     uint64_t left_ms = request_left_ms(req), budget_ms = left_ms > 2 * RELAY_RESERVE_MS ? left_ms - RELAY_RESERVE_MS : RELAY_RESERVE_MS;
     (void)snprintf(node, sizeof node, "%u", req->backend->node_id);
     (void)snprintf(left, sizeof left, "%" PRIu64, budget_ms);
-    struct http_header headers[4 + ARRAY_COUNT(names)] = { { "x-request-id", req->request_id }, { "x-perun-forwarded", node },
-                                                           { "x-perun-peer-key", req->backend->peer_keys.shown }, { "x-perun-deadline-ms", left } };
-    size_t count = 4;
+    struct http_header headers[3 + ARRAY_COUNT(names)] = { { "x-request-id", req->request_id }, { "x-perun-forwarded", node },
+                                                           { "x-perun-deadline-ms", left } };
+    size_t count = 3;
     for (size_t i = 0; i < ARRAY_COUNT(names); i++)
         if (http_request_header(req->received, names[i], &value)) headers[count++] = (struct http_header){ names[i], value.data };
     text_append_format(&url, "%s%.*s", address, TEXT_ARGS(target));
     struct http_call call = { .method = req->method, .url = text_builder_cstr(&url), .headers = headers, .headers_count = count,
                               .content_type = body.length > 0 ? API_JSON : NULL, .timeout_ms = (uint32_t)budget_ms + 100, .body = body,
+                              .seal_keys = &req->backend->peer_keys,
                               .answer_bytes_max = LIMIT_BACKUP_BYTES_MAX, .on_done = on_answer, .arg = req };
     req->forwarded_to = status->leader_id;
     req->call = http_client_start(req->backend->loop, &call);
@@ -679,7 +679,7 @@ void request_start(struct request *req)
     if (req->is_dry_run) flags &= ~(unsigned)ROUTE_WRITE;          /* never sent on: a leader of an older version might take it for the real thing */
     if (has_level && !text_is(consistency, "strong")) request_fail(req, 400, "invalid_parameter", "consistency can only be \"strong\"");
     else if (has_level || (flags & (ROUTE_WRITE | ROUTE_STRONG)) != 0) request_to_leader(req);
-    else if ((flags & (ROUTE_LOCAL | ROUTE_PEER)) != 0) handle_read(req);
+    else if ((flags & ROUTE_LOCAL) != 0) handle_read(req);
     else request_wait(req, leader_deadline_ms(req), poll_caught_up);
 }
 

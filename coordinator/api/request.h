@@ -71,6 +71,7 @@ struct request {
     const struct route *handler;
     const char *args[API_PARAMS_MAX];              /* path parameters */
     char request_id[API_REQUEST_ID_BYTES];
+    const char *cors_origin;                       /* NULL: the response has no CORS headers */
     enum api_role role;
     char actor[LIMIT_NAME_BYTES_MAX + 16];
     struct json *body;                             /* owned; NULL if there is none */

@@ -1,7 +1,5 @@
 #include "coordinator/sessions/auth.h"
 
-#include <stdio.h>
-
 #include "common/base/mem.h"
 
 static void keys_add(struct auth_keys *keys, const struct api_key *key)
@@ -120,27 +118,6 @@ enum api_role auth_strongest_role(const struct auth_keys *keys)
     for (size_t i = 0; i < keys->count; i++)
         if (keys->items[i].role > best) best = keys->items[i].role;
     return best;
-}
-
-void auth_peer_keys_add(struct auth_peer_keys *keys, const char *key)
-{
-    size_t length = strlen(keys->shown);
-    int added = snprintf(keys->shown + length, sizeof keys->shown - length, "%s%s", length == 0 ? "" : ",", key);
-    INVARIANT(length + (size_t)added < sizeof keys->shown);
-}
-
-bool auth_is_peer(const struct auth_peer_keys *keys, struct text presented)
-{
-    bool is_one = false;
-    struct text key, own;
-    for (unsigned left = AUTH_PEER_KEYS_MAX; left > 0 && presented.length > 0; left--) {
-        (void)text_cut(presented, ',', &key, &presented);
-        for (struct text rest = text_of(keys->shown); rest.length > 0;) {
-            (void)text_cut(rest, ',', &own, &rest);
-            is_one = text_equal_constant_time(key, own) || is_one;
-        }
-    }
-    return is_one;
 }
 
 void auth_keys_free(struct auth_keys *keys)

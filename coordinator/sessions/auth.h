@@ -1,4 +1,4 @@
-/* The keys of the API: one from the command line, or a file of many with roles and names; and those of coordinators, which nobody types. Pure. */
+/* The keys of the API: one from the command line, or a file of many with roles and names. Pure. */
 #pragma once
 
 #include "common/base/text.h"
@@ -21,13 +21,3 @@ bool auth_has_role(const struct auth_keys *keys, enum api_role role);
  * operators: each of these may for new ids, and for those that it has registered (`registered`: with which key that was, or NULL). */
 const char *auth_worker_refusal(const struct auth_keys *keys, struct text presented, const char *id, const char *registered, struct text_builder *why);
 void auth_keys_free(struct auth_keys *keys);
-
-/* What coordinators show to each other: made from the secret of the cluster. */
-#define AUTH_PEER_KEYS_MAX 8u
-#define AUTH_PEER_KEY_BYTES 65u
-struct auth_peer_keys {                  /* zeroed, then auth_peer_keys_add */
-    /* All of them, with commas, as a header has them: while the secret is replaced the other one may know just one, the new or the old. */
-    char shown[AUTH_PEER_KEYS_MAX * AUTH_PEER_KEY_BYTES + 1];
-};
-void auth_peer_keys_add(struct auth_peer_keys *keys, const char *key);
-bool auth_is_peer(const struct auth_peer_keys *keys, struct text presented);

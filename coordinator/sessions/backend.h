@@ -35,7 +35,7 @@ struct backend {
     uint64_t leaderless_since_ms;      /* wall clock; 0: one is known */
     char *own_url;                     /* for workers and other coordinators */
     struct auth_keys keys;             /* of clients and workers */
-    struct auth_peer_keys peer_keys;   /* of other coordinators */
+    struct seal_keys peer_keys;        /* for sealed calls between coordinators */
     /* Something about workers or coordinators became known: everything looks at the state again, at the next turn of the loop. */
     void (*wake)(void *self);
     /* An error means that done never runs; otherwise it runs once, never inside this call. Borrows command for the call. */

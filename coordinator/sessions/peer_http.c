@@ -1,6 +1,5 @@
 #include "coordinator/sessions/peer_http.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 
 #include "common/base/clock.h"
@@ -85,13 +84,9 @@ void peer_http_note(struct peer_http *way, const struct backend *backend, uint32
 struct http_client_request *peer_http_post(const struct backend *backend, const char *address, const char *path, struct text body, uint32_t timeout_ms,
                                            http_done_fn done, void *arg)
 {
-    const char *key = backend->peer_keys.shown;
     OWNED(text_builder) url = { 0 };
-    char node[12];
-    (void)snprintf(node, sizeof node, "%u", backend->node_id);
     text_append_format(&url, "%s%s", address, path);
-    struct http_header headers[] = { { "x-api-key", key }, { "x-perun-peer-key", key }, { "x-perun-forwarded", node } };
-    struct http_call call = { .method = HTTP_POST, .url = text_builder_cstr(&url), .headers = headers, .headers_count = ARRAY_COUNT(headers),
+    struct http_call call = { .method = HTTP_POST, .url = text_builder_cstr(&url), .seal_keys = &backend->peer_keys,
                               .content_type = API_JSON, .body = body, .is_persistent = true, .timeout_ms = timeout_ms, .on_done = done, .arg = arg };
     return http_client_start(backend->loop, &call);
 }

@@ -18,7 +18,7 @@ struct peer_http {                     /* zeroed at first */
 /* What became of a message to this member; address is where it went. */
 void peer_http_note(struct peer_http *way, const struct backend *backend, uint32_t node_id, const char *address, const struct http_response *response);
 
-/* POST {address}{path} with the key and the node by which members of one group know each other; body is JSON. done runs once, never inside
+/* POST {address}{path} as a sealed call; body is JSON. done runs once, never inside
  * this call. */
 struct http_client_request *peer_http_post(const struct backend *backend, const char *address, const char *path, struct text body, uint32_t timeout_ms,
                                            http_done_fn done, void *arg);

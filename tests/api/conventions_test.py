@@ -1,4 +1,4 @@
-"""Section 1 of docs/api.md: headers, errors, bodies, pages, CORS."""
+"""Section 1 of docs/api.md: headers, errors, bodies, pages."""
 import gzip
 import json
 import re
@@ -138,17 +138,6 @@ def test_a_page_of_large_objects_ends_early_and_says_where_to_go_on(fresh):
         offset += page["limit"]
         assert page["has_more"] == (offset < len(names))
     assert sorted(seen) == sorted(names) and offset > 1000
-
-
-def test_any_page_of_the_web_may_call(api):
-    answer = api.request("OPTIONS", "workers", headers={"origin": "http://x", "access-control-request-method": "POST"})
-    assert answer.status == 204 and answer.headers["access-control-allow-origin"] == "*"
-    assert set(answer.headers["access-control-allow-methods"].split(", ")) == {"GET", "POST", "PUT", "DELETE", "OPTIONS"}
-    allowed = set(answer.headers["access-control-allow-headers"].split(", "))
-    assert allowed == {"content-type", "x-api-key", "authorization", "x-request-id", "traceparent", "if-match", "idempotency-key"}
-    assert api.get("workers").headers["access-control-allow-origin"] == "*"
-    exposed = api.get("workers").headers["access-control-expose-headers"]
-    assert all(name in exposed for name in ("x-request-id", "x-perun-node", "x-perun-leader", "x-perun-index", "etag", "location", "retry-after"))
 
 
 def test_strong_reads_and_their_spelling(api):

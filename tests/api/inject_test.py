@@ -19,16 +19,16 @@ def port():
         one.close()
 
 
-def test_one_event_goes_to_the_worker_with_its_own_key(fresh, joined, port):
+def test_one_event_goes_to_the_worker(fresh, joined, port):
     coordinator = fresh.coordinators[0]
     said = {"accepted": True, "output_events": [{"event_type": "Hot", "fields": {"x": 1}}]}
     target = port(answer=said)
-    joined(coordinator, "w-1", key="own-key", address=target.url)
+    joined(coordinator, "w-1", address=target.url)
     group = coordinator.api.post("pipeline-groups", spec("grp")).json
     answer = coordinator.api.post("pipeline-groups/grp/inject", {"event_type": "Reading", "fields": {"temperature": 60.5}})
     assert answer.status == 200 and answer.json == {"routed_to": "px", "worker_id": "w-1", "worker_response": said}
     pipeline_id = group["placements"][0]["pipeline_id"]
-    assert target.requests == [(f"/api/v1/pipelines/{pipeline_id}/events", "own-key", {"event_type": "Reading", "fields": {"temperature": 60.5}})]
+    assert target.requests == [(f"/api/v1/pipelines/{pipeline_id}/events", None, {"event_type": "Reading", "fields": {"temperature": 60.5}})]
     coordinator.api.post(f"pipeline-groups/{group['id']}/inject", {"event_type": "Reading"})
     assert target.requests[1][2] == {"event_type": "Reading", "fields": {}}
 

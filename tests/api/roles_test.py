@@ -1,7 +1,5 @@
 """Who may do what: every route of the coordinators' and the workers' routes.def, with every kind of key, on real processes. A route that is added is
 tried by itself."""
-import hashlib
-import hmac
 import http.client
 import json
 import re
@@ -14,11 +12,11 @@ from tests.api.scripted_worker import ScriptedWorker
 from tests.harness.cluster import Cluster
 from tests.harness.http import Api
 from tests.harness.process import ROOT, wait_until
+from tests.harness.seal import sealed_status
 
 SECRET = "a secret of more than sixteen characters"
-PEER = hmac.new(SECRET.encode(), b"perun http key", hashlib.sha256).hexdigest()
-KEYS = {"nobody": None, "wrong": "k-wrong", "worker": "k-worker", "viewer": "k-viewer", "operator": "k-operator", "admin": "k-admin", "coordinator": PEER}
-RANKS = {"VIEWER": ("viewer", "operator", "admin", "coordinator"), "OPERATOR": ("operator", "admin", "coordinator"), "ADMIN": ("admin", "coordinator"),
+KEYS = {"nobody": None, "wrong": "k-wrong", "worker": "k-worker", "viewer": "k-viewer", "operator": "k-operator", "admin": "k-admin", "secret": SECRET}
+RANKS = {"VIEWER": ("viewer", "operator", "admin"), "OPERATOR": ("operator", "admin"), "ADMIN": ("admin",),
          "WORKER": ("worker", "admin")}
 REGISTRATION = {"worker_id": "w-rest", "address": "http://127.0.0.1:1", "api_key": "", "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 1}}
 
@@ -60,10 +58,10 @@ def status_of(api, method, path, key):
 def expected(role, flags, who):
     """401, 403, or 0: it is let in, whatever it then is told."""
     if "ROUTE_PEER" in flags:
-        return 0 if who == "coordinator" else 403
+        return 403
     if role == "NONE" or who in RANKS[role]:
         return 0
-    return 401 if who in ("nobody", "wrong") or (role, who) == ("WORKER", "coordinator") else 403
+    return 401 if who in ("nobody", "wrong", "secret") else 403
 
 
 def test_every_route_of_a_coordinator_with_every_key(guarded):
@@ -76,6 +74,14 @@ def test_every_route_of_a_coordinator_with_every_key(guarded):
                 wrong.append((method, path, who, status))
     assert wrong == []
     assert Api(api.url, "k-viewer").post("rebalance", {}).json["error"] == "This takes the key of an operator, not of a viewer"
+
+
+def test_the_cluster_secret_opens_peer_routes_only(guarded):
+    api = Api(guarded.api().url)
+    for method, path, role, flags in OF_COORDINATORS:
+        is_refused = sealed_status(api, SECRET, method, path) in (401, 403)
+        assert is_refused == (role != "NONE" and "ROUTE_PEER" not in flags), (method, path)
+    assert sealed_status(api, "k-admin", "GET", "/internal/v1/members") == 401
 
 
 def test_every_route_of_a_worker_with_every_key(guarded):

@@ -258,7 +258,9 @@ static void refused(struct session *s, struct link *link, unsigned http_status)
     bool is_key = http_status == 401 || http_status == 403;
     if (link == &s->current && !is_temporary && !is_key) s->has_upgrade_refused = true;
     if (link == &s->current && http_status == 421) s->is_leader_missing = true;
-    if (is_key) session_links_log_refused(s, link->url, "the coordinator does not accept the API key");
+    if (http_status == 401) session_links_log_refused(s, link->url, "the coordinator does not accept the API key");
+    if (http_status == 403)
+        session_links_log_refused(s, link->url, "the coordinator does not accept the API key, or needs --allow-host");
 }
 
 static void deleted(struct session *s)

@@ -199,7 +199,6 @@ static struct call *call_new(struct worker_api *api, struct http_request *reques
     api_request_id(request, &api->rng, call->request_id);
     api_headers_add(&call->headers, "x-request-id", call->request_id);
     api_headers_add(&call->headers, "x-perun-node", api->worker_id);
-    api_headers_add_cors(&call->headers);
     list_append(&api->calls, &call->node);
     http_request_set_user(request, call);
     return call;
@@ -209,8 +208,15 @@ static void on_request(void *self, struct http_request *request)
     struct worker_api *api = self;
     struct api_match match;
     struct call *call = call_new(api, request);
+    OWNED(text_builder) why = { 0 };
+    const char *cors_origin = site_policy_cors_origin(&api->sites, request);
+    api_headers_add_cors(&call->headers, cors_origin);
+    if (!site_policy_admits(&api->sites, request, &why)) {
+        call_fail(call, 403, "forbidden", "%s", text_builder_cstr(&why));
+        return;
+    }
     if (call->method == HTTP_OPTIONS) {
-        api_respond_preflight(request, &call->headers);
+        api_respond_preflight(request, &call->headers, cors_origin);
         call_end(call, 204);
         return;
     }
@@ -244,6 +250,7 @@ static void on_refuse(void *self, struct http_request *request, struct text_buil
     char request_id[API_REQUEST_ID_BYTES];
     api_request_id(request, &api->rng, request_id);
     text_append_format(extra_headers, "x-request-id: %s\r\nx-perun-node: %s\r\n", request_id, api->worker_id);
+    api_append_cors(extra_headers, site_policy_cors_origin(&api->sites, request));
 }
 
 /* ---- life ---------------------------------------------------------------------------------------------------------------- */
@@ -259,14 +266,17 @@ int worker_api_open(struct worker_api **out, struct net_loop *loop, const struct
     struct worker_api *api = mem_zalloc(sizeof *api);
     api->loop = loop;
     api->handler = (struct http_handler){ .self = api, .on_request = on_request, .on_gone = on_gone, .body_bytes_max = body_bytes_max,
-                                          .on_refuse = on_refuse };
+                                          .on_refuse = on_refuse, .seal_keys = &api->seal_keys };
     api->backend = *options->backend;
     api->metrics = options->metrics;
     api->worker_id = mem_strdup(options->worker_id);
     if (options->api_key != NULL && options->api_key[0] != '\0') {
         api->key = (struct api_key){ .key = mem_strdup(options->api_key), .name = "admin", .role = API_ROLE_ADMIN };
         api->keys_count = 1;
+        seal_keys_add(&api->seal_keys, text_of(options->api_key), api->worker_id);
     }
+    api->sites = options->sites;
+    api->sites.has_keys = api->keys_count > 0;
     api->is_standalone = options->is_standalone;
     rate_limit_init(&api->rate_limit, options->rate_limit);
     api->opened_ms = clock_monotonic_ms();

@@ -7,12 +7,14 @@
 #include "common/base/metrics.h"
 #include "common/net/http_server.h"
 #include "common/net/loop.h"
+#include "common/net/site_policy.h"
 #include "worker/api/backend.h"
 
 struct worker_api;
 struct worker_api_options {
     const char *worker_id;               /* copied */
     const char *api_key;                 /* copied; NULL or "": open */
+    struct site_policy sites;            /* has_keys is derived from api_key */
     bool is_standalone;                  /* no coordinator: pipelines are managed here */
     uint64_t rate_limit;                 /* injections per second and client address; 0: off */
     struct metrics *metrics;             /* borrowed until worker_api_free */

@@ -25,6 +25,8 @@ struct worker_api {
     char *worker_id;
     struct api_key key;
     size_t keys_count;                   /* 0 or 1 */
+    struct seal_keys seal_keys;          /* for calls from coordinators */
+    struct site_policy sites;
     bool is_standalone;
     bool is_stopping;
     uint64_t opened_ms;

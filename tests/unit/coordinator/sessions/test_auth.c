@@ -57,19 +57,6 @@ TEST(one_key_is_that_of_the_admin_and_none_opens_the_door)
     CHECK_INT(auth_strongest_role(&keys), API_ROLE_NONE);
 }
 
-TEST(coordinators_show_all_their_keys_and_take_each)
-{
-    struct auth_peer_keys keys = { 0 };
-    auth_peer_keys_add(&keys, "new");
-    auth_peer_keys_add(&keys, "old");
-    CHECK_STR(keys.shown, "new,old");
-    CHECK(auth_is_peer(&keys, TEXT("other,old")) && !auth_is_peer(&keys, TEXT("other,ol")) && !auth_is_peer(&keys, TEXT(",")));
-    CHECK(auth_is_peer(&keys, TEXT("new")) && auth_is_peer(&keys, TEXT("old")));
-    CHECK(!auth_is_peer(&keys, TEXT("ol")) && !auth_is_peer(&keys, TEXT("")));
-    keys = (struct auth_peer_keys){ 0 };
-    CHECK(!auth_is_peer(&keys, TEXT("")));
-}
-
 /* Who may be the worker `id`: "" or the code of the refusal. */
 static const char *refusal(const struct auth_keys *keys, const char *key, const char *id, const char *registered)
 {

@@ -48,7 +48,6 @@ TEST(answers_name_the_request_and_the_worker)
     struct rig_answer answer = rig_ask(&rig, &(struct rig_request){ .path = "/health", .request_id = "r-1" });
     CHECK_STR(rig_header(&answer, "x-request-id"), "r-1");
     CHECK_STR(rig_header(&answer, "x-perun-node"), "w-1");
-    CHECK_STR(rig_header(&answer, "access-control-allow-origin"), "*");
     CHECK_STR(json_text_or(answer.json, "status", ""), "healthy");
     CHECK_STR(json_text_or(answer.json, "worker_id", ""), "w-1");
     rig_answer_free(&answer);
@@ -72,7 +71,6 @@ TEST(paths_and_methods_that_do_not_exist_are_refused)
     CHECK_STR(rig_error(answer), "405 method_not_allowed");
     answer = rig_ask(&rig, &(struct rig_request){ .method = HTTP_OPTIONS, .path = "/api/v1/pipelines" });
     CHECK_INT(answer.status, 204);
-    CHECK(strstr(rig_header(&answer, "access-control-allow-headers"), "idempotency-key") != NULL);
     rig_answer_free(&answer);
     rig_close(&rig);
 }
