@@ -80,9 +80,11 @@ static void lane_connect(struct connect_turn *turn)
 static void lane_check_slow(struct lane *lane, uint64_t now_ms)
 {
     if (lane->slow_at_ms == 0 || lane->slow_at_ms > now_ms) return;
-    bool does_flow = lane->received_ns / 1000000u + SLOW_MS > now_ms;      /* a backlog may come before the answer */
-    lane->slow_at_ms = does_flow ? now_ms + SLOW_MS : 0;
-    if (does_flow) return;
+    /* A session's backlog can arrive before the SUBACK. One message proves that the broker is reachable, so a later
+     * pause must not make the coordinator move the pipeline. The connector's answer_ms still limits the wait. */
+    uint64_t attempt_started_ms = lane->slow_at_ms - SLOW_MS;
+    lane->slow_at_ms = 0;
+    if (lane->phase == LANE_SUBSCRIBING && lane->received_ns / 1000000u >= attempt_started_ms) return;
     if (lane->phase != LANE_CONNECTING && lane->phase != LANE_SUBSCRIBING) return;
     OWNED(text_builder) why = { 0 };
     const char *address = lane->connection->address;

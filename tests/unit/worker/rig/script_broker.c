@@ -11,8 +11,7 @@
 #include "common/base/macros.h"
 
 #define POLL_MS 20
-#define BACKLOG_PIECES 25
-#define BACKLOG_PAUSE_MS 100
+#define BACKLOG_PAUSE_MS 2500
 
 static const uint8_t connack_5[] = { 0x20, 3, 0, 0, 0 }, connack_311[] = { 0x20, 2, 0, 0 }, connack_resumed[] = { 0x20, 2, 1, 0 };
 static const uint8_t refusal_5[] = { 0x20, 3, 0, 0x84, 0 };
@@ -123,10 +122,8 @@ static bool visitor_connect(struct visitor *v, const uint8_t *body)
 }
 static void visitor_send_backlog(struct visitor *v)
 {
-    for (int i = 0; i < BACKLOG_PIECES && !atomic_load(&v->broker->is_stopping); i++) {
-        (void)visitor_answer(v, SCRIPT_BACKLOG);
-        (void)poll(NULL, 0, BACKLOG_PAUSE_MS);
-    }
+    (void)visitor_answer(v, SCRIPT_BACKLOG);
+    (void)poll(NULL, 0, BACKLOG_PAUSE_MS);
 }
 static void serve(struct visitor *v)
 {

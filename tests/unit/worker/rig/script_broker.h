@@ -14,7 +14,7 @@ enum script_kind {
     SCRIPT_BYTES_AFTER_SUBACK,
     SCRIPT_ONLY_311,                     /* a version 5 CONNECT is refused, 3.1.1 is served */
     SCRIPT_ONLY_311_HANGS_UP,            /* the same, refused by closing */
-    SCRIPT_BACKLOG,                      /* `bytes` again and again for two seconds and more, before the SUBACK */
+    SCRIPT_BACKLOG,                      /* sends `bytes`, pauses for over two seconds, then sends the SUBACK */
     SCRIPT_MUTE,                         /* CONNECT and SUBSCRIBE are answered, and then nothing more */
     SCRIPT_QOS_1,                        /* 3.1.1, sessions are kept; grants QoS 1 and takes everything as that, as RabbitMQ does */
     SCRIPT_QOS_1_UNSAID,                 /* the same, but it grants QoS 2 */
