@@ -2,11 +2,15 @@
 import os
 
 from tests.drills.wall import Wall
+from tests.harness.broker import kind
 from tests.harness.cluster import Cluster
 from tests.harness.phases import Skip
 
 INSIDE = "PERUN_DRILLS_INSIDE"           # set and not empty: in namespaces of our own
 NO_NAMESPACES = "needs network namespaces (unshare --net), which are not permitted here"
+# mosquitto serves no client while it saves its database, which takes seconds on a busy disk. That is a fault that the
+# drill did not inject, and it duplicates outputs during a planned move. mosquitto still saves when it shuts down.
+NO_AUTOSAVE = "autosave_interval 0\n"
 
 
 class Local:
@@ -16,6 +20,8 @@ class Local:
     @staticmethod
     def cluster(broker_extra="", is_patient=False, **options):
         made = Cluster(is_patient=is_patient, **options)
+        if is_patient and made.broker and kind() == "mosquitto":
+            broker_extra = NO_AUTOSAVE + broker_extra
         if broker_extra:
             with open(made.broker.config, "a", encoding="utf-8") as file:
                 file.write(broker_extra)

@@ -29,7 +29,8 @@ def crash(broker, load):
 
 
 def run(drill):
-    with Rig(drill, rate=RATE, is_numbered=True, broker_extra="max_inflight_messages 0\n") as rig:
+    settings = "max_inflight_messages 0\nautosave_interval 1\n"
+    with Rig(drill, rate=RATE, is_numbered=True, broker_extra=settings) as rig:
         everything = list(range(rig.load.topics))
         rig.load.wait_some(SAVED_S)
         for _ in drill.repeat():
