@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs what is missing, builds, and runs the main job: a cluster, a live pipeline, a kill, the failover, the count.
+# Installs missing packages, builds perun, and checks two stateful rules through two kills and a cluster restart.
 # Flags are those of tests/demo.py: --stay, --rate N, --json FILE.
 set -euo pipefail
 cd "$(dirname "$0")"

@@ -1,237 +1,307 @@
 #!/usr/bin/env python3
-"""The main job, live: a cluster, a pipeline on a numbered stream, a worker killed, the leader killed, both back, and the count.
+"""Runs a keyed window and a sequence rule on live MQTT traffic through a worker kill, a leader kill and a graceful
+restart of the whole cluster.
 
-usage: tests/demo.py [--stay] [--rate N] [--client native|paho] [--json FILE]
-Exit code 0 only if nothing was lost or doubled beyond what the MQTT client in use allows: with native (the default) nothing is lost
-at all and a kill repeats at most the inputs that were unacknowledged; with paho both may happen within a second of the kill.
+The expected results are computed in plain Python from the published readings, without any perun code. The exit status
+is 0 only if every result arrives exactly once, with the expected values, and in order for its machine.
 """
 import argparse
+import collections
 import json
 import pathlib
+import random
 import signal
 import sys
+import textwrap
 import threading
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 from tests.harness.cluster import Cluster, binary                      # noqa: E402
-from tests.harness.load import Sink, Source, compare                   # noqa: E402
-from tests.harness.process import wait_until                           # noqa: E402
+from tests.harness.load import Sink, Source                            # noqa: E402
+from tests.harness.process import WaitTimeout, wait_until              # noqa: E402
 
-TOPICS = 4
-INPUTS = [f"plant/{n}/in" for n in range(TOPICS)]
-OUTPUTS = [f"plant/{n}/hot" for n in range(TOPICS)]
-PAIRS = dict(zip(INPUTS, OUTPUTS))
-PAHO_WINDOW_S = 1.0                  # paho acknowledges an input before its output has left: a kill may cost or repeat what was in it
-INFLIGHT = 20                        # our own client acknowledges after: a kill may repeat what was unacknowledged, and costs nothing
+PROGRAM = """\
+stream Readings = Reading.from(mq, topic: "plant/readings", time: ts)
+
+stream Stats = Readings.partition_by(machine).window(1s)
+    .aggregate(machine: last(machine), n: count(), energy: sum(energy), peak: max(temp))
+    .to(mq, topic: "plant/stats", qos: 2)
+
+stream Alarms = Readings where temp > 90 as hot
+    -> Readings where machine == hot.machine and vibration > 90 as shaking .within(2s)
+    .emit(machine: hot.machine, hot: hot.id, shaking: shaking.id)
+    .to(mq, topic: "plant/alarms", qos: 2)
+"""
+INPUT_TOPIC, STATS_TOPIC, ALARMS_TOPIC = "plant/readings", "plant/stats", "plant/alarms"
+WINDOW_MS, SEQUENCE_MS, THRESHOLD = 1000, 2000, 90
+MACHINE_COUNT = 50
+STEP_S = 1.5                             # duration of the traffic between two faults
+TIMEOUT_S = 60
+EXAMPLES_MAX = 3
+ERROR_KINDS = ["missing", "duplicated", "wrong", "out of order"]
+
+Reading = collections.namedtuple("Reading", "id ts machine energy temp vibration")
+Stats = collections.namedtuple("Stats", "machine n energy peak")
+Alarm = collections.namedtuple("Alarm", "machine hot shaking")
+RESULT_TYPES = {STATS_TOPIC: Stats, ALARMS_TOPIC: Alarm}
 
 
-def program(n):
-    return (f'stream Hot = SensorReading.from(mq, topic: "{INPUTS[n]}")\n'
-            f'    .where(temperature > 50.0)\n'
-            f'    .to(mq, topic: "{OUTPUTS[n]}")\n')
+# ---- The oracle ----
+
+def by_machine(records):
+    groups = collections.defaultdict(list)
+    for record in records:
+        groups[record.machine].append(record)
+    return groups
 
 
-class View:
-    """A status that follows the cluster: redrawn in place on a terminal, a line per second elsewhere."""
+def expected_stats(readings):
+    """Returns one result per machine and second. The window of the last reading is still open and has no result."""
+    windows = collections.defaultdict(list)
+    for reading in readings:
+        windows[reading.ts // WINDOW_MS, reading.machine].append(reading)
+    return [Stats(machine, len(window), sum(r.energy for r in window), max(r.temp for r in window))
+            for (second, machine), window in windows.items() if second < readings[-1].ts // WINDOW_MS]
 
-    def __init__(self, cluster, source, sink):
-        self.cluster, self.source, self.sink = cluster, source, sink
-        self.step = "starting"
-        self.is_terminal = sys.stdout.isatty()
-        self._stop = threading.Event()
-        self._lock = threading.Lock()
-        self._drawn = 0
-        self._began = time.monotonic()
-        self._thread = threading.Thread(target=self._run, daemon=True)
-        self._thread.start()
 
-    def say(self, text):
-        with self._lock:
-            self._erase()
-            print(f"[{time.monotonic() - self._began:6.2f} s] {text}", flush=True)
+def expected_alarms(readings):
+    """Pairs each hot reading with the machine's next strong vibration, if that follows soon enough."""
+    alarms = []
+    for machine, history in by_machine(readings).items():
+        for index, hot in enumerate(history):
+            if hot.temp > THRESHOLD:
+                shaking = next((r for r in history[index + 1:] if r.vibration > THRESHOLD), None)
+                if shaking and shaking.ts - hot.ts <= SEQUENCE_MS:
+                    alarms.append(Alarm(machine, hot.id, shaking.id))
+    return alarms
 
-    def _erase(self):
-        if self._drawn:
-            print(f"\x1b[{self._drawn}A\x1b[J", end="")
-            self._drawn = 0
 
-    def _picture(self):
-        alive = self.cluster.alive()
-        if not alive:
-            return ["no coordinator is up"]
+def compare(expected, received):
+    """Returns the results that belong to each row of the report."""
+    wanted, actual = collections.Counter(expected), collections.Counter(received)
+    surplus = list((actual - wanted).elements())
+    # Check the order of the correct results only, so that one missing result is reported once.
+    wanted_order, actual_order = (
+        sorted((r for r in results if wanted[r] == actual[r]), key=lambda result: result.machine)
+        for results in (expected, received))
+    return {
+        "expected": expected,
+        "received": received,
+        "missing": list((wanted - actual).elements()),
+        "duplicated": [result for result in surplus if result in wanted],
+        "wrong": [result for result in surplus if result not in wanted],
+        "out of order": [result for result, other in zip(actual_order, wanted_order) if result != other],
+    }
+
+
+# ---- MQTT clients ----
+
+class Publisher(Source):
+    """Publishes pseudo-random readings and records them for the oracle."""
+
+    def __init__(self, port, rate):
+        super().__init__(port, [INPUT_TOPIC])
+        self.rate = rate
+        self.readings = []
+        self._random = random.Random(1)
+        self._start_ms = int(time.time()) * 1000
+
+    def publish_one(self, offset_ms=0):
+        draw = self._random.randint
+        reading = Reading(id=self.sent, ts=self._start_ms + self.sent * 1000 // self.rate + offset_ms,
+                          machine=f"m{draw(1, MACHINE_COUNT)}", energy=draw(1, 1000), temp=draw(20, 100),
+                          vibration=draw(0, 100))
+        self.readings.append(reading)
+        self.sent += 1
+        self.client.publish(INPUT_TOPIC, json.dumps(reading._asdict()), qos=1)
+
+    def finish(self):
+        """Stops the traffic and publishes one later reading, which closes the open windows."""
+        self.stop()
+        self.publish_one(offset_ms=WINDOW_MS)
+        self.close()
+
+
+class Subscriber(Sink):
+    """Records every result in order of arrival, including duplicates."""
+
+    def __init__(self, port):
+        self.results = {topic: [] for topic in RESULT_TYPES}
+        super().__init__(port, list(RESULT_TYPES), qos=2)
+
+    def _on_message(self, client, data, message):
+        fields, result_type = json.loads(message.payload), RESULT_TYPES[message.topic]
+        self.results[message.topic].append(result_type(*map(fields.get, result_type._fields)))
+        super()._on_message(client, data, message)
+
+    def finish(self, expected_count):
+        """Waits for the outstanding results while any arrive, and then briefly for duplicates."""
         try:
-            raft = alive[0].raft()
-            states = self.cluster.worker_states()
-            placements = self.cluster.placements()
-        except (ConnectionError, KeyError, ValueError, OSError, IndexError):
-            return ["coordinators are changing"]
-        leader = raft.get("leader_id")
-        coordinators = "  ".join(f"c{c.id}:{'LEADER' if c.id == leader else 'follower' if c in alive else 'DEAD'}" for c in self.cluster.coordinators)
-        workers = []
-        for worker, state in sorted(states.items()):
-            mine = [name.split("/")[0] for name, (where, _) in placements.items() if where == worker]
-            workers.append(f"{worker}:{state}[{' '.join(mine)}]")
-        expected = sum(len(self.source.expected(t)) for t in INPUTS)
-        return [f"  {coordinators}   term {raft.get('term')}", "  " + "  ".join(workers),
-                f"  events in {self.source.sent}   expected out {expected}   out {self.sink.count}   step: {self.step}"]
-
-    def _run(self):
-        while not self._stop.wait(0.25 if self.is_terminal else 2.0):
-            lines = self._picture()
-            with self._lock:
-                if self._stop.is_set():
-                    return
-                self._erase()
-                print("\n".join(lines), flush=True)
-                self._drawn = len(lines) if self.is_terminal else 0
-
-    def close(self):
-        self._stop.set()
-        self._thread.join()
-        with self._lock:
-            self._erase()
+            while (count := self.count) < expected_count:
+                wait_until(lambda: self.count > count)
+        except WaitTimeout:
+            pass                         # The report lists the missing results.
+        self.wait_quiet(1.0)
+        self.close()
 
 
-def deploy(cluster, client):
-    cluster.add_mqtt_connector(client=client)
-    for n in range(TOPICS):
-        answer = cluster.api().post("pipeline-groups", {"name": f"plant-{n}", "pipelines": [{"name": "hot", "source": program(n)}]})
-        assert answer.status == 201 and answer.json["status"] == "running", answer
+# ---- The scenario ----
+
+def placement(cluster):
+    return cluster.api().get("pipeline-groups/plant?consistency=strong").json["placements"][0]
 
 
-def kill_worker(cluster, source, sink, view):
-    """SIGKILL to a worker that runs a pipeline: ms until each of its pipelines delivers an event published after."""
-    placements = cluster.placements()
-    victim_id = placements["plant-0/hot"][0]
-    outputs = [OUTPUTS[n] for n in range(TOPICS) if placements[f"plant-{n}/hot"][0] == victim_id]
-    view.step = f"kill worker {victim_id}"
-    victim = cluster.worker(victim_id)
-    moment = time.monotonic()
-    victim.process.kill()
-    wait_until(lambda: all(sink.first_sent_after(o, source, moment) for o in outputs), 10, "output of the moved pipelines")
-    failover_ms = max(sink.first_sent_after(o, source, moment) for o in outputs) * 1000 - moment * 1000
-    view.say(f"worker {victim_id} killed; its pipelines deliver elsewhere after {failover_ms:.0f} ms")
-    return victim, moment, failover_ms
+def wait_replicated(cluster):
+    """Waits until the pipeline runs and its standby is in sync. Returns the ids of the primary and the standby."""
+    def workers():
+        current = placement(cluster)
+        standby = current["standby"] or {}
+        is_ready = current["status"] == "Running" and standby.get("in_sync")
+        return is_ready and (current["worker_id"], standby["worker_id"])
+    return wait_until(workers, TIMEOUT_S, "the pipeline to run with a standby")
 
 
-def kill_leader(cluster, view):
-    """SIGKILL to the Raft leader: ms until the next write succeeds."""
-    leader = cluster.wait_leader()
-    view.step = f"kill leader {leader.name}"
-    survivors = [c for c in cluster.coordinators if c is not leader]
-    moment = time.monotonic()
-    leader.kill()
-    body = {"name": "after_failover", "connector_type": "console", "params": {}}
-    wait_until(lambda: any(c.api.post("connectors", body).status in (200, 201) for c in survivors), 15, "a write after the leader's death", every=0.002)
-    failover_ms = (time.monotonic() - moment) * 1000
-    view.say(f"leader {leader.name} killed; the next write succeeded after {failover_ms:.0f} ms")
-    return leader, failover_ms
+class Demo:
+    def __init__(self, cluster, rate):
+        self.cluster = cluster
+        self.subscriber = Subscriber(cluster.broker.port)
+        self.publisher = Publisher(cluster.broker.port, rate)
+        self.start = time.monotonic()
+        self.recovery_ms = {}
 
+    def log(self, message):
+        counts = f"{self.publisher.sent:>5} in {self.subscriber.count:>5} out"
+        print(f"[{time.monotonic() - self.start:5.1f} s {counts}] {message}", flush=True)
 
-def settle(source, seconds, view, step):
-    view.step = step
-    target = source.sent + int(seconds * source.rate)
-    wait_until(lambda: source.sent >= target, seconds * 3 + 5, "the stream to go on")
+    def log_recovery(self, fault, since, message):
+        self.recovery_ms[fault] = round((time.monotonic() - since) * 1000)
+        self.log(f"  {message} after {self.recovery_ms[fault]} ms")
 
+    def wait_fresh_result(self, skipped_readings=0):
+        """Waits for an alarm that is caused by a reading which has not been published yet."""
+        first_id, alarms = self.publisher.sent + skipped_readings, self.subscriber.results[ALARMS_TOPIC]
+        wait_until(lambda: alarms and alarms[-1].shaking >= first_id, TIMEOUT_S, "new results")
 
-def run(cluster, options):
-    sink = Sink(cluster.broker.port, OUTPUTS)
-    source = Source(cluster.broker.port, INPUTS)
-    source.rate = options.rate
-    view = View(cluster, source, sink)
-    try:
-        deploy(cluster, options.client)
-        view.say(f"{TOPICS} pipelines run on {len(cluster.workers)} workers; publishing {options.rate} events/s at QoS 1")
-        source.start(options.rate)
-        settle(source, 1.0, view, "all is well")
-        victim, kill_moment, worker_ms = kill_worker(cluster, source, sink, view)
-        settle(source, 1.0, view, "running on the survivors")
-        leader, leader_ms = kill_leader(cluster, view)
-        settle(source, 0.5, view, "running under a new leader")
-        view.step = "restart of both"
-        victim.start()
+    def run_traffic(self):
+        self.wait_fresh_result(int(STEP_S * self.publisher.rate))
+
+    def deploy(self):
+        self.cluster.add_mqtt_connector()
+        group = {"name": "plant", "pipelines": [{"name": "rules", "source": PROGRAM}]}
+        response = self.cluster.api().post("pipeline-groups", group)
+        assert response.status == 201, response
+        primary, standby = wait_replicated(self.cluster)
+        self.log(f"The rules run on worker {primary}, with a standby on {standby}")
+        self.publisher.start(self.publisher.rate)
+
+    def kill_worker(self):
+        worker = self.cluster.worker(wait_replicated(self.cluster)[0])
+        self.log(f"kill -9 worker {worker.id}")
+        since = time.monotonic()
+        worker.kill()
+        self.wait_fresh_result()
+        self.log_recovery("worker kill", since, "The standby delivers results")
+        worker.start()
+
+    def kill_leader(self):
+        leader = self.cluster.wait_leader()
+        self.log(f"kill -9 coordinator {leader.name}, the Raft leader")
+        since = time.monotonic()
+        leader.kill()
+        self.log_recovery("leader kill", since, f"Coordinator {self.cluster.wait_leader().name} is the leader")
         leader.start()
-        cluster.wait_workers_ready()
-        cluster.wait_leader()
-        view.say(f"worker {victim.id} and coordinator {leader.name} are back; nothing was entered again")
-        settle(source, 0.5, view, "whole again")
-        source.stop()
-        source.wait_acked()
-        sink.wait_distinct(sum(len(source.expected(t)) for t in INPUTS))
-        sink.wait_quiet()
-    finally:
-        view.close()
-    return compare(source, sink, PAIRS), source, sink, kill_moment, worker_ms, leader_ms
+
+    def restart_cluster(self):
+        wait_replicated(self.cluster)
+        self.log("Stopping all coordinators and workers with SIGTERM; the machines keep publishing")
+        processes = [node.process for node in self.cluster.coordinators + self.cluster.workers]
+        for process in processes:
+            process.signal(signal.SIGTERM)
+        for process in processes:
+            status = process.wait(TIMEOUT_S)
+            assert status == 0, f"{process.name} exited with status {status}"
+        self.log("Restarting the cluster from disk")
+        since = time.monotonic()
+        for coordinator in self.cluster.coordinators:
+            coordinator.start(wait=False)
+        for worker in self.cluster.workers:
+            worker.start()
+        self.wait_fresh_result()
+        self.log_recovery("cluster restart", since, "The rules have caught up")
+
+    def run(self):
+        """Returns the comparison for each rule."""
+        for step in (self.deploy, self.kill_worker, self.kill_leader, self.restart_cluster):
+            step()
+            self.run_traffic()
+        self.publisher.finish()
+        stats, alarms = expected_stats(self.publisher.readings), expected_alarms(self.publisher.readings)
+        self.subscriber.finish(len(stats) + len(alarms))
+        return {"keyed window": compare(stats, self.subscriber.results[STATS_TOPIC]),
+                "sequence": compare(alarms, self.subscriber.results[ALARMS_TOPIC])}
 
 
-def within_kill_window(source, seqs, kill_moment):
-    """How many of these events were published within a second of the worker's death."""
-    return sum(abs(source.sent_at[seq] - kill_moment) <= PAHO_WINDOW_S for seq in seqs)
+# ---- Command line ----
+
+def print_report(comparisons, reading_count):
+    """Returns True if the results are exact."""
+    print("\n" + " " * 14 + "".join(f"{rule:>14}" for rule in comparisons))
+    for row in ["expected", "received", *ERROR_KINDS]:
+        print(f"  {row:<12}" + "".join(f"{len(comparison[row]):>14}" for comparison in comparisons.values()))
+    errors = [f"FAILED: {rule}: {kind}: {result}" for rule, comparison in comparisons.items()
+              for kind in ERROR_KINDS for result in comparison[kind][:EXAMPLES_MAX]]
+    print("\n" + ("\n".join(errors) or f"OK: all results of {reading_count} readings are correct and arrived once"))
+    return not errors
 
 
-def table(result, source, options, kill_moment, worker_ms, leader_ms):
-    lost_inside = within_kill_window(source, result["lost"], kill_moment)
-    doubled_inside = within_kill_window(source, result["doubled"], kill_moment)
-    rows = [("published", result["published"]), ("expected", result["expected"]), ("received", result["received"]),
-            ("lost", len(result["lost"])), ("doubled", len(result["doubled"])), ("not asked for", len(result["foreign"])),
-            ("worker failover ms", round(worker_ms, 1)), ("leader failover ms", round(leader_ms, 1))]
-    print("\n  " + "-" * 34)
-    for name, value in rows:
-        print(f"  {name:<22}{value:>12}")
-    print("  " + "-" * 34)
-    if options.client == "paho":
-        outside = len(result["lost"]) - lost_inside + len(result["doubled"]) - doubled_inside + len(result["foreign"])
-        print(f"  lost within {PAHO_WINDOW_S:.0f} s of the worker's death: {lost_inside}, doubled: {doubled_inside}. paho acknowledges an input before its\n"
-              "  output has left; perun's own client (the default) does not.")
-    else:
-        outside = len(result["lost"]) + max(0, len(result["doubled"]) - INFLIGHT * TOPICS) + len(result["foreign"])
-        print(f"  Inputs are acknowledged after their outputs: nothing may be lost; a kill may repeat at most the {INFLIGHT} unacknowledged\n"
-              "  inputs of each pipeline.")
-    print(f"  {'OK' if outside == 0 else 'FAILED'}: {outside} events lost or doubled beyond what the MQTT client in use ({options.client}) allows\n")
-    return outside == 0
+def stay(cluster, rate):
+    """Keeps the cluster and the traffic running until the user interrupts the demo."""
+    interrupted = threading.Event()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda *_: interrupted.set())
+    primary = cluster.worker(wait_replicated(cluster)[0])
+    publisher = Publisher(cluster.broker.port, rate).start(rate)
+    print(f"""
+The cluster runs until you press Ctrl-C. Try these commands in another terminal:
+  export PERUN_SERVER={",".join(cluster.peer_urls)}
+  mosquitto_sub -p {cluster.broker.port} -t {ALARMS_TOPIC}
+  {binary()} top
+  {binary()} describe group plant
+  {binary()} events --follow
+  kill -9 {primary.process.pid}    # worker {primary.id}
+Dashboard: {cluster.peer_urls[0]}/ui
+Logs and data: {cluster.folder}""", flush=True)
+    interrupted.wait()
+    publisher.close()
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--stay", action="store_true", help="leave the cluster up and say what to try next")
-    parser.add_argument("--rate", type=int, default=1000, help="events a second")
-    parser.add_argument("--client", default="native", choices=["native", "paho"], help="MQTT client of the pipelines")
-    parser.add_argument("--json", help="write the figures to this file")
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--stay", action="store_true", help="keep the cluster and the traffic running afterwards")
+    parser.add_argument("--rate", type=int, default=500, metavar="N", help="readings per second (%(default)s)")
+    parser.add_argument("--json", type=pathlib.Path, metavar="FILE", help="write the counts and times to this file")
     options = parser.parse_args()
-    began = time.monotonic()
-    with Cluster(coordinators=3, workers=4, is_patient=False) as cluster:
-        print(f"a cluster of 3 coordinators, 4 workers and a mosquitto is up after {time.monotonic() - began:.1f} s")
-        result, source, sink, kill_moment, worker_ms, leader_ms = run(cluster, options)
-        is_ok = table(result, source, options, kill_moment, worker_ms, leader_ms)
+    if options.rate < MACHINE_COUNT:
+        parser.error(f"--rate must be at least {MACHINE_COUNT}, one reading per machine and second")
+    print(f"Starting mosquitto, 3 coordinators and 3 workers. {MACHINE_COUNT} machines publish a total of "
+          f"{options.rate} readings/s to these rules:\n\n{textwrap.indent(PROGRAM, '  ')}", flush=True)
+    cluster = Cluster(coordinators=3, workers=3)
+    for worker in cluster.workers:
+        worker.flags += ["--state-dir", cluster.folder / f"{worker.id}-state"]
+    with cluster:
+        demo = Demo(cluster, options.rate)
+        comparisons = demo.run()
+        is_exact = print_report(comparisons, demo.publisher.sent)
+        if not is_exact:
+            cluster.print_last_lines()
         if options.json:
-            pathlib.Path(options.json).write_text(json.dumps({**{k: v if isinstance(v, int) else len(v) for k, v in result.items()},
-                                                              "worker_failover_ms": worker_ms, "leader_failover_ms": leader_ms}))
-        source.close()
-        sink.close()
+            counts = {rule: {row: len(results) for row, results in rows.items()} for rule, rows in comparisons.items()}
+            figures = {"readings": demo.publisher.sent, "results": counts, "recovery_ms": demo.recovery_ms}
+            options.json.write_text(json.dumps(figures) + "\n")
         if options.stay:
-            stay(cluster)
-    return 0 if is_ok else 1
-
-
-def stay(cluster):
-    servers = ",".join(cluster.peer_urls)
-    busy = sorted({worker for worker, _ in cluster.placements().values()})
-    print(f"""The cluster stays up until Ctrl-C. Try, in another terminal:
-  export PERUN_SERVER={servers}
-  {binary()} top
-  {binary()} get pipelines
-  {binary()} describe group plant-0
-  {binary()} drain {busy[0]}
-  {binary()} events --follow
-  mosquitto_sub -p {cluster.broker.port} -t 'plant/+/hot' &
-  mosquitto_pub -p {cluster.broker.port} -q 1 -t plant/0/in -m '{{"event_type":"SensorReading","seq":1,"temperature":99.5}}'
-  kill -9 {cluster.worker(busy[-1]).process.pid}        # worker {busy[-1]}
-logs and data: {cluster.folder}""", flush=True)
-    gone = threading.Event()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda *_: gone.set())
-    gone.wait()
+            stay(cluster, options.rate)
+    return 0 if is_exact else 1
 
 
 if __name__ == "__main__":
