@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Installs what the tests need, builds, and runs every suite; the last line is `N passed, N failed`.
-# Arguments go to tests/run.py: names of suites, --build release|debug|asan|tsan.
+# Installs missing packages, builds perun and runs the core tests. `./test.sh all` runs every suite, and
+# `./test.sh --help` lists the suites. The last line of the output is `N passed, N failed`.
 set -euo pipefail
 cd "$(dirname "$0")"
-.ci/install test
-exec /usr/bin/python3 tests/run.py "$@"
+[ -x /usr/bin/python3 ] || .ci/install core
+exec /usr/bin/python3 tests/run.py --install "$@"

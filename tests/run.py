@@ -1,14 +1,30 @@
 #!/usr/bin/env python3
-"""Builds what is needed, runs every suite, or those named, side by side, and ends with one line: N passed, N failed.
+"""Builds and runs the test suites. The last line of the output is `N passed, N failed`.
 
-usage: tests/run.py [--build release|debug|asan|tsan] [--jobs N] [SUITE | BUILD:SUITE ...]
-suites: tidy models unit (with it the fuzz targets, in short form) sim lang api process drills (failures injected into a live cluster) demo
-        e2e: containers, in short form; skipped where no Docker engine answers
-        hostile: the part of api that attacks; named for the build with sanitizers, else part of api
-        ci: what .ci/run asks for: each of them, some with sanitizers, some with and without
-tsan has `unit`, of that the tests of worker/host and what it stands on, where the threads are, and `sim`. Of each command its seconds are printed, and those of a processor.
+sets:
+  core     the default: tidy, unit, lang, demo and the main api and process tests
+  all      every suite, including the runs with sanitizers
+  rest     all without core
+
+suites (BUILD:SUITE selects a build, as in asan:unit):
+  tidy     style and layering rules
+  unit     C unit tests; with tsan, only those of multithreaded code
+  fuzz     a short run of each fuzz target
+  lang     VPL programs and their expected outputs
+  sim      cluster simulation on virtual time
+  models   model checks of the replication protocols
+  api      the HTTP API of real coordinators and workers
+  hostile  the api tests that send malicious input
+  process  clusters of real processes with a real broker
+  drills   fault injection under load
+  demo     the demo of ./demo.sh
+  e2e      clusters of containers; requires Docker
+
+A run has three stages that never overlap: builds, CPU-bound tests and cluster tests. Clusters run on real time and
+miss their deadlines if they compete with a compiler for the CPU or the disk.
 """
 import argparse
+import dataclasses
 import os
 import pathlib
 import re
@@ -20,199 +36,330 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
+TESTS = ROOT / "tests"
 PYTHON = "/usr/bin/python3"
-COMMAND_SECONDS_MAX = 1200               # every test has a bound of its own; this one is for what stands around them
+CPU_COUNT = len(os.sched_getaffinity(0))
+# Each test has its own timeout. This one catches a command that hangs outside its tests.
+COMMAND_TIMEOUT_S = 1200
+
 BUILDS = ["release", "debug", "asan", "tsan"]
-THREADED = ["unit_worker_connector", "unit_worker_mqtt", "unit_worker_host"]      # what is built for tsan: everything else has one thread
-RUN = ["perun", "net_echo_server", "bench_load", "sim"]               # what all suites but `unit` run: half of the compiler's work
-SHORTER = {"asan": {"SIM_SEEDS": "6", "PERUN_WITH_SANITIZERS": "1"}, "tsan": {"SIM_SEEDS": "6"}}       # what takes many times as long with them; release has all
-# Freed memory is watched until 32 MB more are freed, not 256: all of that would be pages that the kernel makes anew.
-ASAN_OPTIONS = "detect_leaks=1:abort_on_error=1:quarantine_size_mb=32"
-ORDER = ["e2e", "tidy", "drills", "process", "api", "unit", "demo", "sim", "lang", "models"]          # what takes long begins first
-UNBUILT = ["tidy", "models"]             # needs nothing of ours that is built before
-COMPUTING = ["tidy", "models", "unit", "sim", "lang"]  # keep a processor busy; all others wait most of the time
-UNITS_THAT_WAIT = [*THREADED, "unit_raft", "unit_common_net"]         # for sockets and brokers: a minute in which a processor would do nothing
-# Unit tests run with sanitizers only: in the release build, too, they would cost a minute of compiling and tell next to nothing new.
-CI = ["release:" + suite for suite in ORDER if suite != "unit"] + ["tsan:unit", "asan:hostile", "asan:unit", "asan:sim", "asan:lang"]
+# Jobs start in this order, so that the longest ones do not delay the end of their stage.
+SUITES = ["e2e", "drills", "process", "api", "hostile", "sim", "unit", "lang", "tidy", "models", "fuzz", "demo"]
+ALL_SUITES = [*(suite for suite in SUITES if suite not in ("fuzz", "hostile")),
+              "asan:hostile", "asan:unit", "asan:fuzz", "asan:sim", "asan:lang", "tsan:unit"]
+CORE_SUITES = ["tidy", "unit", "lang", "demo"]
+CORE_FILES = {
+    "api": ["auth", "connectors", "forwarding", "groups", "openapi", "roles", "workers"],
+    "process": ["cli", "cluster", "exactly_once", "move", "standby", "state"],
+}
+THREADED_UNITS = ["unit_worker_host", "unit_worker_mqtt", "unit_worker_connector"]
+NETWORK_UNITS = [*THREADED_UNITS, "unit_worker_agent", "unit_worker_api", "unit_raft", "unit_common_net"]
 
-PROGRESS = re.compile(r"(PASS|FAIL|SKIP|ERROR) +(phase|e2e|D-)|built |making ")
-# Lines of a failed command that say why: of drills, phases, pytest, C tests, tidy, fuzz targets, sanitizers and our own invariants.
-REASON = re.compile(r"(FAIL|FAILED|ERROR|SUMMARY)\b|[\w./-]+\.(c|h|py|def|md|txt|vpl)(:\d+)?: |"
-                    r".*(broken invariant|runtime error:|(ERROR|WARNING): \w+Sanitizer)")
-REASONS_MAX, REASON_CHARACTERS, LAST_LINES = 20, 500, 8
+# Sanitizers are slow, so their builds run fewer repetitions.
+BUILD_ENVIRONMENT = {"asan": {"SIM_SEEDS": "6", "PERUN_WITH_SANITIZERS": "1"}, "tsan": {"SIM_SEEDS": "6"}}
+TEST_ENVIRONMENT = {
+    "PYTHONDONTWRITEBYTECODE": "1",
+    "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+    "COLUMNS": "200",
+    # The default quarantine of 256 MB spends too much time on page faults.
+    "ASAN_OPTIONS": "detect_leaks=1:abort_on_error=1:quarantine_size_mb=32",
+    "UBSAN_OPTIONS": "print_stacktrace=1:halt_on_error=1",
+    "TSAN_OPTIONS": "halt_on_error=1",
+}
+
+PROGRESS_LINE = re.compile(r"(PASS|FAIL|SKIP|ERROR) +(phase|e2e|D-)|built |making ")
+SKIP_LINE = re.compile(r"^SKIP(?:PED)? +(.+)", re.MULTILINE)
+FAILURE_LINE = re.compile(r"(FAIL|FAILED|ERROR|SUMMARY)\b|[\w./-]+\.(c|h|py|def|md|txt|vpl)(:\d+)?: |"
+                          r".*(broken invariant|runtime error:|(ERROR|WARNING): \w+Sanitizer)")
+FAILURE_LINES_MAX = 20
+FAILURE_LINE_LENGTH_MAX = 500
+FALLBACK_LINES = 8
+OUTPUT_LINES_MAX = 120
 
 
-def pytest(files):
-    """One lane for each file, the largest first: they take longest."""
-    options = ["-q", *(["-x"] if os.environ.get("PERUN_FAIL_FAST") else []), "--tb=short", "-p", "no:cacheprovider", "--durations=5", "--durations-min=5"]
-    return [[(f"{path.parent.name} {path.stem.removesuffix('_test')}", [PYTHON, "-m", "pytest", *options, path])]
-            for path in sorted(files, key=lambda path: path.stat().st_size, reverse=True)]
+# ---- Selecting jobs ----
+
+@dataclasses.dataclass
+class Job:
+    """The unit of scheduling: commands that run one after another."""
+    suite: str = dataclasses.field(compare=False)
+    build: str
+    commands: dict                       # title -> argv
+    targets: list                        # CMake targets that the commands require
+    is_cpu_bound: bool = False
 
 
-def lanes(suite, build):
-    """The commands of a suite, (title, argv): lanes run side by side, and what stands in one lane one after another."""
+def pytest_command(path):
+    fail_fast = ["-x"] if os.environ.get("PERUN_FAIL_FAST") else []
+    return [PYTHON, "-m", "pytest", "-q", "-rfEs", "--tb=short", "-p", "no:cacheprovider", "--durations=5",
+            "--durations-min=5", *fail_fast, path]
+
+
+def pytest_jobs(suite, build, paths):
+    """Returns one job per file. The largest file comes first, because it usually takes longest."""
+    return [Job(suite, build, {f"{path.parent.name} {path.stem.removesuffix('_test')}": pytest_command(path)},
+                ["perun", "net_echo_server", "bench_load"])
+            for path in sorted(paths, key=lambda path: (-path.stat().st_size, path))]
+
+
+def cmake_names(function):
+    """Returns the first argument of each call of a function in CMakeLists.txt."""
+    return re.findall(rf"^ *{function}\(([\w/]+)", (ROOT / "CMakeLists.txt").read_text(), re.MULTILINE)
+
+
+def container_commands():
+    """These commands share a Docker engine that each may start and stop, so they must not run in parallel."""
+    return {
+        "e2e-raft": [TESTS / "e2e-raft/run.sh", "--short", "--no-build"],
+        "e2e-scaling": [TESTS / "e2e-scaling/run.sh", "--short", "--no-build"],
+        "e2e-compose": [TESTS / "e2e-compose/run.sh", "--no-build"],
+        "e2e-compose, other Compose version": ["env", "PERUN_COMPOSE=other", TESTS / "e2e-compose/run.sh", "--short",
+                                               "--no-build"],
+        "Debian package": pytest_command(TESTS / "package"),
+        "chaos on containers": [TESTS / "drills/run", "--runner", "compose", "--no-build", "chaos", "--duration", "20"],
+    }
+
+
+def suite_jobs(suite, build):
     folder = ROOT / "build" / build
-    tests = ROOT / "tests"
-    if suite == "unit":
-        found = [*sorted(folder.glob("unit_*"), reverse=True), *sorted(folder.glob("fuzz_*"))]
-        return [[(path.name, [path])] for path in found if path.is_file() and os.access(path, os.X_OK)]
-    if suite in ("api", "process"):
-        former = [("the release before", [PYTHON, tests / "harness/former.py"])]           # built for one file, and takes longest
-        found = [former + lane if "versions" in lane[0][0] else lane for lane in pytest((tests / suite).glob("*_test.py"))]
-        return sorted(found, key=len, reverse=True)
-    if suite == "hostile":
-        return pytest((tests / "api").glob("hostile_*_test.py"))
-    if suite == "e2e":                    # the first that runs builds the images, the others find them; monitoring is e2e-compose's alone
-        return [[("e2e-raft", [tests / "e2e-raft/run.sh", "--short"]), ("e2e-scaling", [tests / "e2e-scaling/run.sh", "--short", "--no-build"]),
-                 ("e2e-compose", [tests / "e2e-compose/run.sh"]),
-                 ("e2e-compose, the other Compose", ["env", "PERUN_COMPOSE=other", tests / "e2e-compose/run.sh", "--short"]),
-                 ("the Debian package", [PYTHON, "-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider", tests / "package"]),
-                 ("chaos on containers", [tests / "drills/run", "--runner", "compose", "--no-build", "chaos", "--duration", "20"])]]
-    if suite == "lang":
-        scripts = tests / "lang"
-        return [[("lang", [PYTHON, scripts / "run.py", folder / "perun"])], [("random programs", [PYTHON, scripts / "random_programs.py", folder / "perun"])]]
-    alone = {"tidy": [PYTHON, tests / "tidy/run.py"], "models": [PYTHON, tests / "models/run.py"], "sim": [folder / "sim"],
-             "drills": [tests / "drills/run", "quick"], "demo": [PYTHON, tests / "demo.py"]}
-    return [[(suite, alone[suite])]]
+
+    def cpu_job(title, argv, *targets):
+        return Job(suite, build, {title: argv}, list(targets), is_cpu_bound=True)
+
+    def executable_jobs(names):
+        return [Job(suite, build, {name: [folder / name]}, [name], name not in NETWORK_UNITS) for name in names]
+
+    match suite:
+        case "tidy" | "models":
+            return [cpu_job(suite, [PYTHON, TESTS / suite / "run.py"])]
+        case "unit" if build == "tsan":
+            return executable_jobs(THREADED_UNITS)
+        case "unit":
+            return executable_jobs("unit_" + name.replace("/", "_") for name in cmake_names("perun_unit_test"))
+        case "fuzz":
+            return executable_jobs("fuzz_" + name for name in cmake_names("perun_fuzz_target"))
+        case "sim":
+            return executable_jobs(["sim"])
+        case "lang":
+            return [cpu_job(title, [PYTHON, TESTS / "lang" / script, folder / "perun"], "perun")
+                    for title, script in (("lang", "run.py"), ("random programs", "random_programs.py"))]
+        case "api":
+            return pytest_jobs(suite, build, TESTS.glob("api/*_test.py"))
+        case "hostile":
+            return pytest_jobs(suite, build, TESTS.glob("api/hostile_*_test.py"))
+        case "process":
+            return [cpu_job("build of the previous release", [PYTHON, TESTS / "harness/former.py"]),
+                    *pytest_jobs(suite, build, TESTS.glob("process/*_test.py"))]
+        case "drills":
+            return [Job(suite, build, {suite: [TESTS / "drills/run", "quick"]}, ["perun", "bench_load"])]
+        case "demo":
+            return [Job(suite, build, {suite: [PYTHON, TESTS / "demo.py"]}, ["perun"])]
+        case "e2e":
+            return [cpu_job("container images", [TESTS / "harness/images.sh"], "perun", "bench_load"),
+                    Job(suite, build, container_commands(), ["perun", "bench_load"])]
+    raise SystemExit(f'unknown suite "{suite}": use one of core, all, rest, {", ".join(SUITES)}')
 
 
-def reasons(output):
-    """The lines of a failed command that say what failed, without repetitions; its last lines if none does."""
-    lines = list(dict.fromkeys(line.strip() for line in output.strip().split("\n") if line.strip()))
-    said = [line for line in lines if REASON.match(line)]
-    return [line[:REASON_CHARACTERS] for line in said[:REASONS_MAX] or lines[-LAST_LINES:]]
+def named_jobs(name, build):
+    """Returns the jobs of a set or a suite."""
+    match name:
+        case "core":
+            jobs = select_jobs(CORE_SUITES, build)
+            for suite, stems in CORE_FILES.items():
+                jobs += pytest_jobs(suite, build, [TESTS / suite / f"{stem}_test.py" for stem in stems])
+            return jobs
+        case "all":
+            return select_jobs(ALL_SUITES, build)
+        case "rest":
+            core = named_jobs("core", build)
+            return [job for job in named_jobs("all", build) if job not in core]
+    return suite_jobs(name, build)
 
 
-def counts(output, code):
-    """passed, failed, skipped of a command by its closing line; a command without one counts as one test."""
-    for line in reversed(output.strip().split("\n")):
-        numbers = {word: int(n) for n, word in re.findall(r"(\d+) (passed|failed|skipped|errors?)\b", line)}
-        if numbers:
-            failed = numbers.get("failed", 0) + numbers.get("error", 0) + numbers.get("errors", 0)
-            return numbers.get("passed", 0), max(failed, int(code != 0)), numbers.get("skipped", 0)
-    return int(code == 0), int(code != 0), 0
+def select_jobs(arguments, default_build):
+    """Returns the jobs for arguments of the form [BUILD:]NAME, in starting order and without duplicates."""
+    jobs = []
+    for argument in arguments:
+        build, _, name = argument.rpartition(":")
+        if build and build not in BUILDS:
+            raise SystemExit(f'unknown build "{build}": use one of {", ".join(BUILDS)}')
+        jobs += [job for job in named_jobs(name, build or default_build) if job not in jobs]
+    return sorted(jobs, key=lambda job: SUITES.index(job.suite))
 
 
-def print_failures(failures):
-    """Everything that failed in one block, directly before the closing line: (title, output) of the commands."""
-    if failures:
-        print("what failed:")
-    for title, output in failures:
-        print("\n".join(f"  {title}: {line}" for line in reasons(output)))
+# ---- Running jobs ----
+
+def execute(title, argv, environment):
+    """Runs a command and prints its progress lines. Returns its output, its exit status and its formatted times."""
+    lines, start = [], time.monotonic()
+
+    def on_timeout():
+        lines.append(f"ERROR: timed out after {COMMAND_TIMEOUT_S} s\n")
+        os.kill(child.pid, signal.SIGTERM)
+
+    with subprocess.Popen(argv, cwd=ROOT, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
+                          stderr=subprocess.STDOUT, text=True, errors="replace") as child:
+        timer = threading.Timer(COMMAND_TIMEOUT_S, on_timeout)
+        timer.daemon = True
+        timer.start()
+        for line in child.stdout:
+            lines.append(line)
+            if PROGRESS_LINE.match(line):
+                print(f"    {title}: {line.rstrip()}", flush=True)
+        _, status, usage = os.wait4(child.pid, 0)
+        child.returncode = os.waitstatus_to_exitcode(status)
+        timer.cancel()
+    times = f"{time.monotonic() - start:7.1f} s, CPU {usage.ru_utime + usage.ru_stime:6.1f} s"
+    return "".join(lines), child.returncode, times
+
+
+def parse_counts(output, status):
+    """Returns (passed, failed, skipped) from a command's summary line. A command without one counts as one test."""
+    for line in reversed(output.splitlines()):
+        counts = {word: int(count) for count, word in re.findall(r"(\d+) (passed|failed|skipped|error)s?\b", line)}
+        if counts:
+            failed = counts.get("failed", 0) + counts.get("error", 0)
+            return counts.get("passed", 0), max(failed, int(status != 0)), counts.get("skipped", 0)
+    return int(status == 0), int(status != 0), 0
+
+
+def failure_reasons(output):
+    """Returns the distinct lines that describe a failure, or the last lines if none is recognized."""
+    lines = list(dict.fromkeys(line.strip() for line in output.splitlines() if line.strip()))
+    reasons = [line for line in lines if FAILURE_LINE.match(line)][:FAILURE_LINES_MAX] or lines[-FALLBACK_LINES:]
+    return [line[:FAILURE_LINE_LENGTH_MAX] for line in reasons] or ["the command printed nothing"]
+
+
+def quote_output(output):
+    return [f"    | {line}" for line in output.strip().splitlines()[-OUTPUT_LINES_MAX:]]
+
+
+def job_environment(build):
+    folder = ROOT / "build" / build
+    # Container images have no sanitizer libraries, so they can reuse only the binaries of the other builds.
+    defaults = BUILD_ENVIRONMENT.get(build, {"PERUN_IMAGE_BINARIES": str(folder)})
+    return {**defaults, **os.environ, **TEST_ENVIRONMENT, "PERUN_BINARY": str(folder / "perun")}
 
 
 class Runner:
-    """Runs commands, prints a row for each, and knows what failed."""
+    """Runs builds and tests, prints one row for each, and collects the results."""
 
     def __init__(self):
-        self.totals, self.failures = [0, 0, 0], []
-        self.lock = threading.Lock()
+        self.passed = self.failed = self.skipped = 0
+        self.failures = []               # (title, reason)
+        self.skips = []                  # (title, reason)
+        self._lock = threading.Lock()
 
-    def watch(self, title, argv, environment):
-        """Runs it; its output, exit code and seconds of a processor. Lines that say where a long suite is are shown as they come."""
-        lines = []
-
-        def give_up():
-            lines.append(f"ended: it still ran after {COMMAND_SECONDS_MAX} s\n")
-            os.kill(child.pid, signal.SIGTERM)
-        with subprocess.Popen([str(a) for a in argv], cwd=ROOT, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-                              text=True, errors="replace") as child:
-            bound = threading.Timer(COMMAND_SECONDS_MAX, give_up)
-            bound.daemon = True
-            bound.start()
-            for line in child.stdout:
-                lines.append(line)
-                if PROGRESS.match(line):
-                    print(f"    {title}: {line.rstrip()}", flush=True)
-            _, status, used = os.wait4(child.pid, 0)
-            child.returncode = os.waitstatus_to_exitcode(status)
-            bound.cancel()
-        return "".join(lines), child.returncode, used.ru_utime + used.ru_stime
-
-    def run(self, title, argv, environment):
-        """True: nothing failed."""
-        began = time.monotonic()
-        output, code, used_s = self.watch(title, argv, environment)
-        ended = counts(output, code)
-        said = [f"  {'FAILED' if ended[1] else 'ok    '} {title:<34} {ended[0]:>5} passed {ended[1]:>3} failed {ended[2]:>3} skipped "
-                f"{time.monotonic() - began:7.1f} s, {used_s:6.1f} s of a processor"]
-        if ended[1]:
-            said += [f"    ! {line}" for line in reasons(output)]
-        if ended[1] or os.environ.get("PERUN_VERBOSE"):
-            said += ["    | " + line for line in output.strip().split("\n")[-120:]]
-        with self.lock:
-            print("\n".join(said), flush=True)
-            self.totals = [a + b for a, b in zip(self.totals, ended)]
-            self.failures += [(title, output)] if ended[1] else []
-        return ended[1] == 0
-
-    def run_lane(self, lane, build):
+    def build(self, build, targets):
+        """Returns True if the targets were built."""
         folder = ROOT / "build" / build
-        images = {} if build in ("asan", "tsan") else {"PERUN_IMAGE_BINARIES": str(folder)}          # they have no libraries of sanitizers
-        environment = {**images, **SHORTER.get(build, {}), **os.environ, "PERUN_BINARY": str(folder / "perun"),
-                       "PYTHONDONTWRITEBYTECODE": "1", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "COLUMNS": "200", "ASAN_OPTIONS": ASAN_OPTIONS,
-                       "UBSAN_OPTIONS": "print_stacktrace=1:halt_on_error=1", "TSAN_OPTIONS": "halt_on_error=1"}
-        for title, argv in lane:
-            self.run(title if build == "release" else f"{build}: {title}", argv, environment)
-
-    def make(self, build, suites):
-        """True: it is built. Compilers let those go first who wait for an answer in time, but get their share of a machine that others keep busy."""
-        folder = ROOT / "build" / build
-        targets = ["all"] if "unit" in suites else RUN
-        if build == "tsan":
-            targets = THREADED * ("unit" in suites) + ["sim"] * ("sim" in suites)
-        steps = [] if (folder / "build.ninja").exists() else [["cmake", "--preset", build]]
-        for step in [*steps, ["nice", "-n", "5", "cmake", "--build", folder, "--target", *targets]]:
-            began = time.monotonic()
-            output, code, used_s = self.watch(build, step, os.environ)
-            if code != 0:
-                print("\n".join(output.split("\n")[-60:]), flush=True)
-                self.totals[1] += 1
-                self.failures.append((f"the build {build}", output))
+        print(f"building {build}", flush=True)
+        configure = [] if (folder / "build.ninja").exists() else [["cmake", "--preset", build]]
+        for argv in [*configure, ["cmake", "--build", folder, "--parallel", str(CPU_COUNT), "--target", *targets]]:
+            output, status, times = execute(build, argv, os.environ)
+            if status != 0:
+                print(*quote_output(output), sep="\n", flush=True)
+                self.failed += 1
+                self.failures += [(f"{build} build", reason) for reason in failure_reasons(output)]
+                self.skips.append((f"tests of the {build} build", "the build failed"))
                 return False
-        print(f"  built  {build:<72} {time.monotonic() - began:7.1f} s, {used_s:6.1f} s of a processor", flush=True)
+        print(f"  built  {build:<72} {times}", flush=True)
         return True
 
+    def run(self, title, argv, environment):
+        """Runs a test command. Returns True if no test failed."""
+        output, status, times = execute(title, argv, environment)
+        passed, failed, skipped = parse_counts(output, status)
+        outcome = "FAILED" if failed else "skip" if skipped and not passed else "ok"
+        row = f"  {outcome:<6} {title:<36} {passed:>5} passed {failed:>3} failed {skipped:>3} skipped {times}"
+        details = quote_output(output) if failed or os.environ.get("PERUN_VERBOSE") else []
+        with self._lock:
+            print("\n".join([row, *details]), flush=True)
+            self.passed += passed
+            self.failed += failed
+            self.skipped += skipped
+            if failed:
+                self.failures += [(title, reason) for reason in failure_reasons(output)]
+            if skipped:
+                self.skips += [(title, reason) for reason in SKIP_LINE.findall(output) or ["no reason was printed"]]
+        return failed == 0
 
-def wanted(suites, build):
-    """build -> its suites, in the order in which they begin."""
-    found = {}
-    for word in suites or ORDER:
-        for one in CI if word == "ci" else [word]:
-            named, _, suite = one.rpartition(":")
-            if (named or build) not in BUILDS or suite not in [*ORDER, "hostile"]:
-                raise SystemExit(f"no suite {one}: {' '.join(ORDER)} hostile ci")
-            found.setdefault(named or build, []).append(suite)
-    return {build: sorted(suites, key=[*ORDER, "hostile"].index) for build, suites in found.items()}
+    def run_job(self, job):
+        for title, argv in job.commands.items():
+            self.run(title if job.build == "release" else f"{job.build}: {title}", argv, job_environment(job.build))
+
+    def run_stage(self, name, jobs, parallelism):
+        if not jobs:
+            return
+        print(f"running {name}, {parallelism} at a time", flush=True)
+        with ThreadPoolExecutor(parallelism) as pool:
+            # On Ctrl-C, map() cancels the jobs that have not started.
+            list(pool.map(self.run_job, jobs))
+
+    def run_stages(self, jobs, cluster_parallelism):
+        for build in BUILDS:
+            targets = sorted({target for job in jobs if job.build == build for target in job.targets})
+            if targets and not self.build(build, targets):
+                jobs = [job for job in jobs if job.build != build or not job.targets]
+        self.run_stage("CPU-bound tests", [job for job in jobs if job.is_cpu_bound], CPU_COUNT)
+        self.run_stage("cluster tests", [job for job in jobs if not job.is_cpu_bound], cluster_parallelism)
+
+    def print_reasons(self):
+        """Lists the skips and failures at the end of the run, where a truncated log still shows them."""
+        for heading, entries in (("skipped:", self.skips), ("failures:", self.failures)):
+            if entries:
+                print(heading, *(f"  {title}: {reason}" for title, reason in entries), sep="\n")
+
+
+# ---- Command line ----
+
+def omitted_suites(jobs, build):
+    """Returns the names of the suites in `all` that the jobs do not cover completely."""
+    names = []
+    for name in ALL_SUITES:
+        covered = [job in jobs for job in select_jobs([name], build)]
+        if not all(covered):
+            names.append(f"part of {name}" if any(covered) else name)
+    return names
+
+
+def install_packages(jobs):
+    is_core = all(job in named_jobs("core", job.build) for job in jobs)
+    if subprocess.run([ROOT / ".ci/install", "core" if is_core else "test"], check=False).returncode != 0:
+        raise SystemExit("cannot install the packages that the tests require")
+
+
+def parse_options():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--build", default="release", choices=BUILDS, help="the default build (%(default)s)")
+    parser.add_argument("--jobs", type=int, default=CPU_COUNT + 1, metavar="N",
+                        help="number of cluster tests that run in parallel (number of CPUs + 1)")
+    parser.add_argument("--install", action="store_true", help="install missing Debian packages, as ./test.sh does")
+    parser.add_argument("names", nargs="*", default=["core"], metavar="SET|SUITE")
+    options = parser.parse_args()
+    if options.jobs < 1:
+        parser.error("--jobs must be at least 1")
+    return options
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--build", default="release", choices=BUILDS)
-    processors = len(os.sched_getaffinity(0))
-    parser.add_argument("--jobs", type=int, default=3 * processors, help="commands side by side that wait most of the time (three for each processor)")
-    parser.add_argument("suites", nargs="*")
-    options = parser.parse_args()
+    start = time.monotonic()
+    options = parse_options()
+    jobs = select_jobs(options.names, options.build)
+    if options.install:
+        install_packages(jobs)
     runner = Runner()
-    waiting, computing = ThreadPoolExecutor(options.jobs), ThreadPoolExecutor(processors)
-    try:
-        ahead = []
-        for build, suites in wanted(options.suites, options.build).items():
-            for is_built_before in (False, True):
-                chosen = [suite for suite in suites if (suite not in UNBUILT) == is_built_before]
-                if chosen and is_built_before and not runner.make(build, chosen):
-                    break
-                ahead += [(computing if suite in COMPUTING and lane[0][0] not in UNITS_THAT_WAIT else waiting).submit(runner.run_lane, lane, build)
-                          for suite in chosen for lane in lanes(suite, build)]
-        for lane in ahead:
-            lane.result()
-    finally:
-        for pool in (waiting, computing):
-            pool.shutdown(cancel_futures=True)         # interrupted: what has not begun does not begin
-    print_failures(runner.failures)
-    passed, failed, skipped = runner.totals
-    print(f"{passed} passed, {failed} failed" + (f", {skipped} skipped" if skipped else ""))
-    return 1 if failed or not passed else 0
+    runner.run_stages(jobs, options.jobs)
+    if "core" in options.names:
+        runner.skips += [(name, "not in the core set; run ./test.sh all")
+                         for name in omitted_suites(jobs, options.build)]
+    used = os.times()
+    cpu_s = used.user + used.system + used.children_user + used.children_system
+    print(f"total: {(time.monotonic() - start) / 60:.1f} min, CPU {cpu_s / 60:.1f} min "
+          "(including builds, excluding containers and browsers)")
+    runner.print_reasons()
+    print(f"{runner.passed} passed, {runner.failed} failed" + (f", {runner.skipped} skipped" if runner.skipped else ""))
+    return 1 if runner.failed or not runner.passed else 0
 
 
 if __name__ == "__main__":

@@ -58,11 +58,11 @@ def print_drill(drill):
     for name, values in parts_summary(drill.parts).items():
         print(f"    {'failover: ' + name:<42}p50 {values['p50']:.1f}  p99 {values['p99']:.1f}  max {values['max']:.1f} ms  n {len(drill.parts)}")
     print(f"    injected: {', '.join(f'{what} {count}' for what, count in drill.proofs.items()) or 'nothing'}")
-    if drill.skipped:
-        print(f"    {drill.skipped}")
     for note in drill.notes:
         print("    " + note.replace("\n", "\n      "))
-    print(f"{drill.outcome():<5} {drill.id} {drill.about['title']}  {drill.seconds:.1f} s" + (f"  ({reason(drill)})" if reason(drill) else ""), flush=True)
+    why = drill.skipped or reason(drill)
+    summary = f"{drill.outcome():<5} {drill.id} {drill.about['title']}  {drill.seconds:.1f} s"
+    print(f"{summary}  ({why})" if why else summary, flush=True)
 
 
 def print_failures(drills):

@@ -2,6 +2,7 @@
 import os
 
 import tests.run as suites
+from tests import demo
 from tests.drills import report
 from tests.drills.drill import Drill
 
@@ -43,7 +44,7 @@ def end_of_run(capsys, *outputs):
     for title, output in outputs:
         assert not runner.run(title, ["sh", "-c", 'printf "%s\\n" "$1"; exit 1', "sh", output], os.environ)
     capsys.readouterr()
-    suites.print_failures(runner.failures)
+    runner.print_reasons()
     return capsys.readouterr().out.splitlines()
 
 
@@ -53,15 +54,44 @@ def test_the_end_repeats_the_lines_that_say_why(capsys):
                       ("api", f"{noise}\ntests/api/a_test.py:7: in test_a\nFAILED tests/api/a_test.py::test_a - assert 1 == 2\n1 failed in 2.0s"),
                       ("unit", f"tests/unit/a.c:9: 1 is not 2\nFAILED a_test (tests/unit/a.c)\n{noise}\n1 passed, 1 failed"),
                       ("sim", f"==7==ERROR: AddressSanitizer: heap-use-after-free\n{noise}\nSUMMARY: AddressSanitizer: heap-use-after-free a.c:3")) == [
-        "what failed:", "  drills: FAIL  D-X01 Example  1.0 s  (lost: 3)",
+        "failures:", "  drills: FAIL  D-X01 Example  1.0 s  (lost: 3)",
         "  api: tests/api/a_test.py:7: in test_a", "  api: FAILED tests/api/a_test.py::test_a - assert 1 == 2",
         "  unit: tests/unit/a.c:9: 1 is not 2", "  unit: FAILED a_test (tests/unit/a.c)",
         "  sim: ==7==ERROR: AddressSanitizer: heap-use-after-free", "  sim: SUMMARY: AddressSanitizer: heap-use-after-free a.c:3"]
 
 
 def test_a_command_that_says_nothing_of_the_kind_is_quoted_from_its_end(capsys):
-    assert end_of_run(capsys, ("e2e", "\n".join(f"step {n}" for n in range(20)))) == ["what failed:"] + [f"  e2e: step {n}" for n in range(12, 20)]
+    assert end_of_run(capsys, ("e2e", "\n".join(f"step {n}" for n in range(20)))) == ["failures:"] + [f"  e2e: step {n}" for n in range(12, 20)]
 
 
 def test_without_a_failure_there_is_no_block(capsys):
     assert end_of_run(capsys) == []
+
+
+def test_every_skip_is_listed_with_its_reason(capsys, tmp_path):
+    drill = Drill({"id": "D-X03", "title": "Example"}, 1, 7)
+    drill.skipped = "no cgroups"
+    report.print_drill(drill)
+    (tmp_path / "a_test.py").write_text("import pytest\ndef test_a():\n    pytest.skip('no broker')\n")
+    runner = suites.Runner()
+    assert runner.run("drills", ["echo", capsys.readouterr().out + "0 passed, 0 failed, 1 skipped"], os.environ)
+    assert runner.run("process", suites.pytest_command(tmp_path / "a_test.py"), os.environ)
+    capsys.readouterr()
+    runner.print_reasons()
+    heading, from_drill, from_pytest = capsys.readouterr().out.splitlines()
+    assert (heading, from_drill) == ("skipped:", "  drills: D-X03 Example  0.0 s  (no cgroups)")
+    assert from_pytest.endswith("a_test.py:3: no broker")
+
+
+def test_core_and_rest_together_run_every_command_once():
+    core, rest, everything = ([(job.build, title) for job in suites.select_jobs([name], "release")
+                               for title in job.commands] for name in ("core", "rest", "all"))
+    assert sorted(core + rest) == sorted(set(everything))
+
+
+def test_the_demo_reports_each_kind_of_error():
+    a, b, c, d, e = (demo.Alarm("m1", n, n + 1) for n in range(5))
+    comparison = demo.compare([a, b, c, d], [b, a, c, c, e])
+    assert {kind: comparison[kind] for kind in demo.ERROR_KINDS} == {
+        "missing": [d], "duplicated": [c], "wrong": [e], "out of order": [b, a]}
+    assert not demo.print_report({"sequence": comparison}, 5)
