@@ -4,6 +4,7 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "coordinator/backup.h"
+#include "coordinator/sandbox.h"
 #include "coordinator/trial.h"
 
 /* ---- proposing ---- */
@@ -75,10 +76,15 @@ static int backup(void *self, const char *passphrase, void (*done)(void *arg, st
     return backup_make(net_loop_uv(node->loop), node->control, passphrase, done, arg);
 }
 
-static int trial(void *self, const struct backend_trial *asked, void (*done)(void *arg, struct text answer), void *arg)
+static int sandbox(void *self, struct backend_job *job)
 {
     struct node *node = self;
-    return trial_run(net_loop_uv(node->loop), node->control, asked, done, arg);
+    return sandbox_run(net_loop_uv(node->loop), job);
+}
+
+static void trial(void *self, const struct backend_trial *asked, struct text_builder *out)
+{
+    trial_run(control(self), asked, out);
 }
 
 static void wake(void *self)
@@ -93,6 +99,6 @@ void node_backend_fill(struct node *node)
         .own_url = mem_strdup(node->config.own_url == NULL ? "" : node->config.own_url), .keys = node->config.keys,
         .peer_keys = node->config.secret.http, .wake = wake, .propose = propose,
         .barrier = barrier, .status = status, .peers = peers, .address = address, .control = control, .liveness = liveness,
-        .open_raft_port = open_raft_port, .backup = backup, .trial = trial, .transfer = transfer };
+        .open_raft_port = open_raft_port, .backup = backup, .sandbox = sandbox, .trial = trial, .transfer = transfer };
     node->config.keys = (struct auth_keys){ 0 };
 }

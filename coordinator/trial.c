@@ -1,53 +1,16 @@
 #include "coordinator/trial.h"
 
-#include <fcntl.h>
-#include <signal.h>
-#include <sys/resource.h>
-#include <unistd.h>
-
 #include "common/base/clock.h"
-#include "common/base/file.h"
-#include "common/base/mem.h"
-#include "common/base/process_copy.h"
 #include "coordinator/api/compile.h"
 #include "worker/engine/explanation.h"
 
 #define PAYLOAD_BYTES_SHOWN 2000u            /* of all outputs of an event */
 
-struct trial {                               /* one at a time: each keeps a thread of the loop waiting, and the log needs those */
-    struct process_copy copy;
-    uv_work_t work;
+struct trial {
     const struct control *control;
     const struct backend_trial *asked;
     uint64_t now_ms;                         /* of all messages, for both programs */
-    struct bytes_buffer answer;
-    void (*done)(void *arg, struct text answer);
-    void *arg;
 };
-static bool is_under_way;
-
-/* ---- in the copy of the process ------------------------------------------------------------------------------------------- */
-static void limit_copy(uint32_t seconds)
-{
-    OWNED(text_builder) pages = { 0 }, ignored = { 0 };
-    struct text first, rest;
-    uint64_t count = 0;
-    sigset_t alarm_only;
-    if (file_read(open("/proc/self/statm", O_RDONLY | O_CLOEXEC), 256, &pages, &ignored) == 0) {
-        (void)text_cut(text_builder_view(&pages), ' ', &first, &rest);
-        if (text_parse_u64(first, UINT32_MAX, &count) == 0) {
-            rlim_t bytes = count * (uint64_t)sysconf(_SC_PAGESIZE) + LIMIT_TRIAL_MEMORY_BYTES;
-            (void)setrlimit(RLIMIT_AS, &(struct rlimit){ bytes, bytes });
-        }
-    }
-    (void)setrlimit(RLIMIT_CORE, &(struct rlimit){ 0, 0 });
-    (void)close(STDERR_FILENO);                            /* running out of memory here is no news for the log */
-    (void)signal(SIGALRM, SIG_DFL);
-    (void)sigemptyset(&alarm_only);
-    (void)sigaddset(&alarm_only, SIGALRM);
-    (void)sigprocmask(SIG_UNBLOCK, &alarm_only, NULL);
-    (void)alarm(seconds);
-}
 
 struct run {                                 /* of one program */
     struct pipeline *pipeline;
@@ -126,55 +89,15 @@ static void run_program(const struct trial *trial, struct text source, struct js
     json_end_object(w);
 }
 
-/* Nothing is freed: the process ends. */
-static int run_all(void *self, struct bytes_buffer *out)
+void trial_run(const struct control *control, const struct backend_trial *asked, struct text_builder *out)
 {
-    const struct trial *trial = self;
-    struct text_builder answer = { 0 };
-    struct json_writer w = json_writer_of(&answer);
-    limit_copy(trial->asked->seconds);
-    if (trial->asked->instead != NULL) {
-        trial->asked->instead(trial->arg, out);
-        return 0;
-    }
+    struct trial trial = { .control = control, .asked = asked, .now_ms = clock_wall_ms() };
+    struct json_writer w = json_writer_of(out);
     json_begin_object(&w);
     json_put_key(&w, "after");
-    run_program(trial, trial->asked->source, &w);
+    run_program(&trial, asked->source, &w);
     json_put_key(&w, "before");
-    if (trial->asked->former.length > 0) run_program(trial, trial->asked->former, &w);
+    if (asked->former.length > 0) run_program(&trial, asked->former, &w);
     else json_put_null(&w);
     json_end_object(&w);
-    bytes_buffer_append(out, answer.data, answer.length);
-    return 0;
-}
-
-/* ---- beside the loop, and back ---------------------------------------------------------------------------------------------- */
-static void on_work(uv_work_t *work)
-{
-    struct trial *trial = container_of(work, struct trial, work);
-    if (process_copy_finish(&trial->copy, &trial->answer) != 0) trial->answer = (struct bytes_buffer){ 0 };
-}
-
-static void on_worked(uv_work_t *work, int status)
-{
-    struct trial *trial = container_of(work, struct trial, work);
-    (void)status;
-    is_under_way = false;
-    trial->done(trial->arg, text_slice((const char *)trial->answer.data, trial->answer.length));
-    bytes_buffer_free(&trial->answer);
-    free(trial);
-}
-
-int trial_run(uv_loop_t *loop, const struct control *control, const struct backend_trial *asked, void (*done)(void *arg, struct text answer), void *arg)
-{
-    if (is_under_way) return ERR_BUSY;
-    struct trial *trial = mem_zalloc(sizeof *trial);
-    *trial = (struct trial){ .control = control, .asked = asked, .now_ms = clock_wall_ms(), .done = done, .arg = arg };
-    if (process_copy_begin(&trial->copy, run_all, trial) != 0) {
-        free(trial);
-        return ERR_FULL;
-    }
-    is_under_way = true;
-    INVARIANT(uv_queue_work(loop, &trial->work, on_work, on_worked) == 0);
-    return 0;
 }

@@ -22,6 +22,9 @@
 #define LIMIT_TRIAL_S 5u
 #define LIMIT_TRIAL_VIEWER_S 1u                          /* there is one trial at a time, and operators need it, too */
 #define LIMIT_COMPILE_VIEWER_S 3u                        /* /validate and /explain of a viewer take the place of a trial */
+#define LIMIT_COMPILE_CPU_S 5u                           /* per request of an operator; fits the request deadline */
+#define LIMIT_COMPILE_MEMORY_BYTES (128u << 20)          /* per request of an operator, beyond the coordinator's own */
+#define LIMIT_SANDBOX_RESULT_BYTES_MAX (16u << 20)       /* the event loop copies and sends the result */
 #define LIMIT_READERS_BURST_MS 50u                       /* so long viewers may hold the loop on end: far less than an election timeout */
 #define LIMIT_READERS_WAIT_MS 5000u                      /* for their turn */
 #define LIMIT_TRIAL_MEMORY_BYTES (64u << 20)             /* beyond what the coordinator has */
@@ -91,6 +94,7 @@
 /* ---- VPL (section 11 of docs/vpl.md) ---- */
 #define LIMIT_VPL_NESTING_MAX 64u
 #define LIMIT_FEEDBACK_PROGRAMS_MAX 256u                  /* of other groups, looked at for circles: compiling them takes some 10 ms */
+#define LIMIT_FEEDBACK_SOURCE_BYTES_MAX (1u << 20)       /* expanded; other groups must not use up the compile limits */
 #define LIMIT_FEEDBACK_STEPS_MAX 2000000u                /* of one search for circles: each sink against each source has no other bound */
 #define LIMIT_VPL_DIAGNOSTICS_MAX 20u
 #define LIMIT_VPL_EXPANDED_BYTES_MAX (1u << 20)          /* with declaration loops written out and files imported */

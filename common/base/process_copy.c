@@ -32,14 +32,12 @@ static void leave_alone(int out, pid_t parent)
     if (getppid() != parent) _exit(1);
     if (out > STDERR_FILENO + 1) (void)close_range(STDERR_FILENO + 1, (unsigned)out - 1, 0);
     (void)close_range((unsigned)out + 1, ~0u, 0);
-    (void)setpriority(PRIO_PROCESS, 0, NICENESS);
 }
 
 /* The length, then the content. Ends the process without anything that exit(3) would do. */
-static _Noreturn void write_state(process_copy_fn write, void *self, int out, pid_t parent)
+static _Noreturn void write_state(process_copy_fn write, void *self, int out)
 {
     struct bytes_buffer content = { 0 };
-    leave_alone(out, parent);
     bool is_good = write(self, &content) == 0;
     uint64_t length = content.length;
     is_good = is_good && file_write(out, &length, sizeof length) && file_write(out, content.data, content.length);
@@ -48,6 +46,12 @@ static _Noreturn void write_state(process_copy_fn write, void *self, int out, pi
 
 int process_copy_begin(struct process_copy *copy, process_copy_fn write, void *self)
 {
+    return process_copy_begin_with(copy, PROCESS_COPY_BACKGROUND, write, self);
+}
+
+int process_copy_begin_with(struct process_copy *copy, enum process_copy_priority priority, process_copy_fn write,
+                            void *self)
+{
     int ends[2];
     sigset_t all, before;
     pid_t parent = getpid();
@@ -55,7 +59,11 @@ int process_copy_begin(struct process_copy *copy, process_copy_fn write, void *s
     (void)sigfillset(&all);
     (void)sigprocmask(SIG_BLOCK, &all, &before);          /* the copy has our handlers, but nobody to handle signals for */
     pid_t process = fork();
-    if (process == 0) write_state(write, self, ends[1], parent);
+    if (process == 0) {
+        leave_alone(ends[1], parent);
+        if (priority == PROCESS_COPY_BACKGROUND) (void)setpriority(PRIO_PROCESS, 0, NICENESS);
+        write_state(write, self, ends[1]);
+    }
     (void)sigprocmask(SIG_SETMASK, &before, NULL);
     (void)close(ends[1]);
     if (process < 0) {

@@ -556,6 +556,7 @@ struct program {
     uint32_t streams_count;
     uint32_t statements_count;                /* declarations and statements of the source, for `perun check` */
     struct arena arena;                       /* owns all of the above, this struct included */
+    size_t expanded_bytes;    /* length of the source after expanding loops and imports */
 };
 
 /* ---- compiling ------------------------------------------------------------------------------------------------------ */

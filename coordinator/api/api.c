@@ -219,7 +219,6 @@ void api_free(struct api *api)
     if (api == NULL) return;
     LIST_EACH(node, &api->requests) request_free(container_of(node, struct request, node));
     rate_limit_free(&api->rate_limit);
-    compile_cache_free(&api->programs);
     free(api);
 }
 

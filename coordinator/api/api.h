@@ -7,7 +7,7 @@
 #include "common/net/http_server.h"
 #include "common/net/rate_limit.h"
 #include "common/net/site_policy.h"
-#include "coordinator/api/compile.h"
+#include "coordinator/api/job.h"
 #include "coordinator/api/request.h"
 #include "coordinator/sessions/auth.h"
 #include "coordinator/sessions/backend.h"
@@ -42,13 +42,11 @@ struct api {
     uint64_t streams_stopped;          /* how often all were told to end: traces look here */
     struct reconciliation reconciled;  /* the last one */
     bool has_reconciled;
-    struct compile_cache programs;
+    struct job_slots jobs;
     bool is_stranger_said;             /* a coordinator that this group does not know counts this one as a member */
     bool is_stopping;
     uint64_t history_seen;             /* index of the last event that was logged and counted */
     uint64_t round_robin;              /* of injected events over replicas */
-    uint64_t viewer_trial_ms;          /* monotonic: no trial of a viewer begins before */
-    bool is_viewer_in_trial;           /* the one that is under way is a viewer's */
     uint64_t readers_even_us[2];       /* monotonic: viewers, and those without a key, are within their share of the loop again */
     uint64_t loop_lag_ms;              /* of the last tick */
     uint64_t tick_due_ms;              /* monotonic, of the next one */
@@ -77,8 +75,6 @@ bool api_is_idle(const struct api *api);
 /* ---- for the handlers ---- */
 /* Fills req->body, if its route has one. False: req is answered. */
 bool api_read_body(struct request *req);
-/* Reads the body and runs the handler of req in a copy of the process, as a trial is run, and sends its answer. */
-void api_handle_in_copy(struct request *req);
 /* Sends what is new to the readers of /events/stream. */
 void api_events_stream_wake(struct api *api);
 void api_events_stream_stop(struct api *api);

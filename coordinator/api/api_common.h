@@ -44,7 +44,14 @@ bool api_body_text(struct request *req, const char *key, struct text *out);
 struct spec *api_read_spec(struct request *req, const char *path_name);
 /* Sources come back as they were shown: with "***" for passwords that are stored in `group`. NULL: there is none. */
 void api_restore_secrets(struct spec *spec, const struct group *group);
-/* Answers what a PUT of this spec would do. */
+struct api_compiled {                    /* owned by the request */
+    const struct plan_use *uses;         /* one per pipeline */
+    const char *diagnostics;             /* a JSON array */
+};
+/* Compiles the spec of a write. On NULL the handler must return without touching req. The request then either fails, or
+ * its handler runs again when the result is ready. */
+const struct api_compiled *api_compile(struct request *req, const struct spec *spec);
+/* Responds with the effect that a PUT of this spec would have. Call it only in a job (job.h). */
 void api_respond_dry_run(struct request *req, struct spec *spec, const struct group *group);
 /* 422 with what the compiler said; frees *why. */
 void api_fail_compile(struct request *req, struct compile_failure *why);

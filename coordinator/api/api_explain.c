@@ -192,7 +192,7 @@ void api_respond_dry_run(struct request *req, struct spec *spec, const struct gr
 {
     OWNED(compiled) compiled = { 0 };
     struct compile_failure why;
-    if (compile_group(&compiled, &req->api->programs, backend_control(req->backend), spec, &why) != 0) {
+    if (compile_group(&compiled, backend_control(req->backend), spec, &why) != 0) {
         api_fail_compile(req, &why);
         return;
     }

@@ -145,20 +145,6 @@ static void on_put(struct request *req, uint64_t index, int result)
 }
 
 /* ---- spec -> command ---- */
-void api_fail_compile(struct request *req, struct compile_failure *why)
-{
-    if (why->is_spec) {
-        request_fail(req, 422, "invalid_spec", "%s", text_builder_cstr(&why->message));
-    } else {
-        OWNED(text_builder) extra = { 0 };
-        struct json_writer w = json_writer_of(&extra);
-        text_append_format(&extra, ",\"diagnostics\":%s,\"pipeline\":", text_builder_cstr(&why->diagnostics));
-        json_put_cstr(&w, why->pipeline);
-        request_fail_extra(req, 422, "invalid_vpl", text_builder_cstr(&extra), "%s", text_builder_cstr(&why->message));
-    }
-    compile_failure_free(why);
-}
-
 struct spec *api_read_spec(struct request *req, const char *path_name)
 {
     struct spec *spec = NULL;
@@ -197,18 +183,15 @@ struct put {                             /* what the three writes have in common
 
 static void propose_put(struct request *req, const struct put *put)
 {
-    OWNED(compiled) compiled = { 0 };
-    struct compile_failure why;
     struct plan_policy policy = PLAN_POLICY_DEFAULT;
     struct plan_input input = api_plan_input(req, &policy);
     uint64_t wait_ms;
     uint32_t unplaced = 0;
     if (!api_query_wait(req, &wait_ms)) return;
-    if (compile_group(&compiled, &req->api->programs, backend_control(req->backend), put->spec, &why) != 0) {
-        api_fail_compile(req, &why);
-        return;
-    }
-    struct command *command = plan_group_put(&input, put->spec, compiled.uses, compiled.diagnostics, put->group, put->action, &unplaced);
+    const struct api_compiled *compiled = api_compile(req, put->spec);
+    if (compiled == NULL) return;
+    struct command *command =
+        plan_group_put(&input, put->spec, compiled->uses, compiled->diagnostics, put->group, put->action, &unplaced);
     if (put->needs_worker && unplaced == spec_instances(put->spec)) {
         command_free(command);
         request_fail(req, 503, "no_workers_available", "No ready worker has room for the pipelines of '%s'", put->spec->name);
@@ -236,7 +219,7 @@ void api_group_create(struct request *req)
     spec_free(spec);
 }
 
-void api_group_put(struct request *req)
+static void create_or_update(struct request *req)
 {
     const struct group *group = control_group(backend_control(req->backend), req->args[0]);
     struct spec *spec = api_read_spec(req, group == NULL ? req->args[0] : group->name);
@@ -249,6 +232,12 @@ void api_group_put(struct request *req)
         else propose_put(req, &put);
     }
     spec_free(spec);
+}
+
+void api_group_put(struct request *req)
+{
+    if (req->is_dry_run) job_start(req, JOB_COMPILE, create_or_update, NULL);
+    else create_or_update(req);
 }
 
 /* ---- rollback ---- */

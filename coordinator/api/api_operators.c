@@ -54,66 +54,62 @@ static void put_operators(struct listing *list, const struct program *program)
     json_field_u64(list->w, "operators_total", list->count);
 }
 
-struct asked {
-    uint32_t version;                    /* that ran then: counts of another program would stand at the wrong places */
-    uint32_t shown_version;
-    struct text source;
-    struct program *program;             /* NULL: it does not compile, */
-    struct diag_list why;                /* because of this */
+struct counts {
+    uint32_t version;                    /* of the program that the worker ran when the counts were requested */
+    struct text json;                    /* the worker's response; empty: none */
 };
 
-static void asked_free(void *state)
-{
-    struct asked *asked = state;
-    program_free(asked->program);
-    diag_list_free(&asked->why);
-}
-
-static void respond(struct request *req, const struct json *counts)
+static void put_program(struct listing *list, struct text source, const struct vpl_options *options)
 {
     static const struct program unknown;
-    const struct asked *asked = req->state;
-    struct listing list = { .w = request_json(req), .counted = json_first(json_get(counts, "operators")) };
+    OWNED(diag_list) why = { 0 };
+    struct program *program = NULL;
+    bool is_valid = vpl_compile(&program, source, options, &why) == 0;
+    json_field_text(list->w, "source", source);
+    put_operators(list, is_valid ? program : &unknown);
+    json_field_array(list->w, "diagnostics");
+    for (uint32_t i = 0; !is_valid && i < why.count; i++) json_put_diag(list->w, &why.items[i], "pipeline", NULL);
+    json_end_array(list->w);
+    program_free(program);
+}
+
+static void respond_in_sandbox(struct request *req)
+{
+    OWNED(text_builder) source = { 0 };
+    const struct counts *counts = req->state;
+    const struct instance *instance = api_instance(req);
+    struct json *parsed = NULL;
+    if (instance == NULL) return;
+    bool has_counts = counts->json.length > 0 && instance_version_there(instance) == counts->version;
+    if (has_counts && json_parse(&parsed, counts->json, NULL) != 0) parsed = NULL;
+    struct program_view there = instance_program_there(instance);
+    struct vpl_options options = compile_options(backend_control(req->backend), &req->arena);
+    options.has_masks = options.was_accepted = true;
+    vpl_append_shown(&source, text_of(there.pipeline->source));
+    struct listing list = { .w = request_json(req), .counted = json_first(json_get(parsed, "operators")) };
     json_begin_object(list.w);
-    json_field_u64(list.w, "version", asked->shown_version);
-    json_field_text(list.w, "source", asked->source);
-    put_operators(&list, asked->program != NULL ? asked->program : &unknown);
-    json_field_array(list.w, "diagnostics");
-    for (uint32_t i = 0; asked->program == NULL && i < asked->why.count; i++) json_put_diag(list.w, &asked->why.items[i], "pipeline", NULL);
-    json_end_array(list.w);
+    /* The version is 0 if the pipeline was never assigned. */
+    json_field_u64(list.w, "version", there.version == 0 ? instance->group->version : there.version);
+    put_program(&list, text_builder_view(&source), &options);
     json_end_object(list.w);
+    json_free(parsed);
     request_respond_json(req, 200);
 }
 
 static void on_counts(void *arg, const struct http_response *response)
 {
     struct request *req = arg;
-    const struct asked *asked = req->state;
-    const struct instance *instance = api_instance(req);
-    struct json *counts = NULL;
-    if (instance == NULL) return;
-    bool is_good = response->error == 0 && response->status == 200 && instance_version_there(instance) == asked->version;
-    if (is_good && json_parse(&counts, response->body, NULL) != 0) counts = NULL;
-    respond(req, counts);
-    json_free(counts);
+    struct counts *counts = req->state;
+    if (response->error == 0 && response->status == 200) counts->json = arena_text(&req->arena, response->body);
+    job_start(req, JOB_COMPILE, respond_in_sandbox, NULL);
 }
 
-/* Compiled before the worker is asked: the time of a handler counts against the share of viewers, that of an answer from there does not. */
 void api_pipeline_operators(struct request *req)
 {
-    OWNED(text_builder) source = { 0 };
     const struct instance *instance = api_instance(req);
     if (instance == NULL) return;
-    struct asked *asked = request_state(req, sizeof *asked);
-    struct program_view there = instance_program_there(instance);
-    struct vpl_options options = compile_options(backend_control(req->backend), &req->arena);
-    options.has_masks = options.was_accepted = true;
-    vpl_append_shown(&source, text_of(there.pipeline->source));
-    req->free_state = asked_free;
-    asked->version = instance_version_there(instance);
-    asked->shown_version = there.version == 0 ? instance->group->version : there.version;          /* 0: it was never assigned */
-    asked->source = arena_text(&req->arena, text_builder_view(&source));
-    if (vpl_compile(&asked->program, asked->source, &options, &asked->why) != 0) asked->program = NULL;
-    if (inject_runner(instance) == NULL) respond(req, NULL);
+    struct counts *counts = request_state(req, sizeof *counts);
+    counts->version = instance_version_there(instance);
+    if (inject_runner(instance) == NULL) job_start(req, JOB_COMPILE, respond_in_sandbox, NULL);
     else (void)inject_look(req, instance, "metrics", COUNTS_MS, on_counts);
 }

@@ -9,8 +9,6 @@
 
 #define ASK_MS 100u                      /* between two questions for live inputs */
 #define LAST_ANSWER_MS 200u              /* behind their time */
-#define BUSY_MS 50u                      /* between two looks whether the place for a trial is free */
-#define PAUSES 20u                       /* a copy of the process holds the loop up: viewers get 5 % of its time for that */
 
 /* ---- "against": "group/pipeline" ---- */
 struct against {
@@ -48,7 +46,6 @@ void api_validate(struct request *req)
 struct trying {
     struct backend_trial trial;
     struct backend_message messages[LIMIT_TRIAL_EVENTS_MAX];
-    uint64_t began_ms, copied_ms;        /* monotonic */
     bool is_live;                        /* all below is of this */
     const char *pipeline_id;             /* whose inputs are taken */
     uint64_t until_ms, epoch, count;     /* the last two as its worker said last */
@@ -72,81 +69,18 @@ static void put_live(struct json_writer *w, const struct trying *t)
     json_end_object(w);
 }
 
-static void respond(struct request *req, struct text answer)
+static void run_in_sandbox(struct request *req)
 {
     const struct trying *t = req->state;
     struct json_writer *w = request_json(req);
+    req->backend->trial(req->backend->self, &t->trial, w->out);
     if (t->is_live) {
-        text_append_format(w->out, "%.*s,\"live\":", (int)answer.length - 1, answer.data);          /* one more member of that object */
+        w->out->length--;                /* reopen the object to add a field */
+        text_append_cstr(w->out, ",\"live\":");
         put_live(w, t);
         text_append_char(w->out, '}');
-    } else {
-        text_append(w->out, answer);
     }
     request_respond_json(req, 200);
-}
-
-static void respond_as_handled(struct request *req, struct text answer)
-{
-    unsigned status;
-    memcpy(&status, answer.data, sizeof status);
-    request_respond(req, status, text_slice(answer.data + sizeof status, answer.length - sizeof status));
-}
-
-/* Viewers together have the one place for half of the time at most. */
-static void on_tried(void *arg, struct text answer)
-{
-    struct request *req = arg;
-    struct api *api = req->api;
-    const struct trying *t = req->state;
-    uint64_t began_ms = t->began_ms, copied_ms = t->copied_ms;
-    if (answer.length > 0 && t->trial.instead != NULL)
-        respond_as_handled(req, answer);
-    else if (answer.length > 0)
-        respond(req, answer);
-    else if (t->trial.instead != NULL)
-        request_fail(req, 422, "invalid_spec", "Compiling was stopped: it took %u s, or more memory than a viewer may. Send less, or use an operator's key",
-                     t->trial.seconds);
-    else
-        request_fail(req, 422, "invalid_events", "The trial was stopped: it took %u s, or more memory than it may. Try fewer events", t->trial.seconds);
-    uint64_t now_ms = clock_monotonic_ms();
-    if (api->is_viewer_in_trial) api->viewer_trial_ms = now_ms + (now_ms - began_ms) + PAUSES * (copied_ms - began_ms);
-    api->is_viewer_in_trial = false;
-}
-
-/* Operators refuse one another. A viewer waits, and is waited for. */
-static bool poll_turn(struct request *req, bool is_late)
-{
-    struct trying *t = req->state;
-    bool is_viewer = req->role < API_ROLE_OPERATOR;
-    uint64_t now_ms = clock_monotonic_ms(), turn_ms = is_viewer ? req->api->viewer_trial_ms : 0;
-    (void)is_late;
-    int rc = now_ms < turn_ms ? ERR_BUSY : req->backend->trial(req->backend->self, &t->trial, on_tried, req);
-    if (turn_ms <= now_ms) turn_ms = now_ms + BUSY_MS;
-    if (rc == 0) {
-        t->began_ms = now_ms;
-        t->copied_ms = clock_monotonic_ms();
-        req->api->is_viewer_in_trial = is_viewer;
-    } else if (rc == ERR_BUSY && (is_viewer || req->api->is_viewer_in_trial) && turn_ms + t->trial.seconds * 1000 < req->deadline_ms) {
-        request_retry(req, turn_ms - now_ms, turn_ms, poll_turn);
-    } else {
-        request_fail(req, 503, "overloaded", rc == ERR_BUSY ? "Another trial is under way here: try again" : "The machine has no room for a trial");
-    }
-    return true;
-}
-
-static void handle_here(void *arg, struct bytes_buffer *answer)
-{
-    struct request *req = arg;
-    req->copied_answer = answer;
-    if (api_read_body(req)) req->handler->handle(req);
-}
-
-void api_handle_in_copy(struct request *req)
-{
-    struct trying *t = request_state(req, sizeof *t);
-    t->trial = (struct backend_trial){ .seconds = LIMIT_COMPILE_VIEWER_S, .instead = handle_here };
-    (void)poll_turn(req, false);
 }
 
 /* ---- live inputs: the next ones that the worker shows to a trace ---- */
@@ -201,7 +135,10 @@ static bool poll_live(struct request *req, bool is_late)
         request_fail(req, 502, "routing_failed", "No inputs can be taken: %s. Try again, or send events", t->problem);
         return true;
     }
-    if (is_late || t->trial.messages_count == LIMIT_TRIAL_LIVE_EVENTS_MAX) return poll_turn(req, false);
+    if (is_late || t->trial.messages_count == LIMIT_TRIAL_LIVE_EVENTS_MAX) {
+        job_start(req, JOB_TRIAL, run_in_sandbox, NULL);
+        return true;
+    }
     if (inject_runner(instance) == NULL) return false;
     uint64_t now_ms = clock_monotonic_ms();
     text_append_format(&verb, "trace?epoch=%" PRIu64 "&after=%" PRIu64, t->epoch, t->count);
@@ -267,12 +204,11 @@ void api_trial(struct request *req)
         t->trial.former = arena_text(&req->arena, text_builder_view(&shown));
     }
     t->trial.messages = t->messages;
-    t->trial.seconds = req->role < API_ROLE_OPERATOR ? LIMIT_TRIAL_VIEWER_S : LIMIT_TRIAL_S;
     t->trial.source = arena_text(&req->arena, t->trial.source);
     bool is_live = strcmp(json_text_or(req->body, "events", ""), "live") == 0;
     if (!is_live && !read_messages(req, json_get(req->body, "events"))) return;
     json_free(req->body);                                  /* it may have to wait, and a tree can be ten times its text */
     req->body = NULL;
     if (is_live) take_live(req, against);
-    else (void)poll_turn(req, false);
+    else job_start(req, JOB_TRIAL, run_in_sandbox, NULL);
 }

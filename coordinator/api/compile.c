@@ -8,46 +8,11 @@
 
 /* ==== circles through the broker ==================================================================================== */
 
-#define CACHE_BYTES_MAX (8u << 20)    /* between two deployments: a thousand usual programs */
-
-void compile_cache_free(struct compile_cache *cache)
-{
-    MAP_EACH(entry, &cache->programs) program_free(entry->value);
-    map_free(&cache->programs);
-    *cache = (struct compile_cache){ 0 };
-}
-
-static uint64_t hash_on(uint64_t hash, struct text text)
-{
-    return bytes_hash(text_hash(hash, text), &text.length, sizeof text.length);
-}
-
-static void cache_use_connectors(struct compile_cache *cache, const struct vpl_options *options)
-{
-    uint64_t hash = BYTES_HASH_SEED;
-    for (const struct vpl_connector *c = options->connectors, *end = c + options->connectors_count; c < end; c++) {
-        hash = hash_on(hash_on(hash, c->name), c->kind);
-        for (uint32_t i = 0; i < c->params_count; i++) hash = hash_on(hash_on(hash, c->params[i].name), c->params[i].value);
-    }
-    if (hash != cache->connectors_hash) compile_cache_free(cache);
-    cache->connectors_hash = hash;
-}
-
-/* NULL: it does not compile. */
-static const struct program *cache_compile(struct compile_cache *cache, struct text source, const struct vpl_options *options)
-{
-    OWNED(diag_list) ignored = { 0 };
-    struct program *program = map_get(&cache->programs, source);
-    if (program != NULL || vpl_compile(&program, source, options, &ignored) != 0) return program;
-    map_put(&cache->programs, source, program);
-    cache->bytes += source.length + arena_capacity_bytes(&program->arena);
-    return program;
-}
-
 struct field_of_view {        /* the programs looked at: those of the group, then others */
     const struct program **programs;
-    struct other { const char *group, *pipeline; } *others;
+    struct other { const char *group, *pipeline; struct program *program; } *others;
     uint32_t count, own_count;
+    size_t others_bytes;      /* expanded source compiled for other groups */
 };
 
 static bool uses_one_of(const struct field_of_view *view, const struct text_list *connectors)
@@ -59,15 +24,19 @@ static bool uses_one_of(const struct field_of_view *view, const struct text_list
     return false;
 }
 
-static void add_group(struct field_of_view *view, struct compile_cache *cache, const struct group *group, const struct vpl_options *options)
+static void add_group(struct field_of_view *view, const struct group *group, const struct vpl_options *options)
 {
     for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
         if (view->count == view->own_count + LIMIT_FEEDBACK_PROGRAMS_MAX) return;
+        if (view->others_bytes >= LIMIT_FEEDBACK_SOURCE_BYTES_MAX) return;
         if (!uses_one_of(view, &group->connectors[i])) continue;
         const struct spec_pipeline *pipeline = &group->spec->pipelines.items[i];
-        const struct program *program = cache_compile(cache, text_of(pipeline->source), options);
-        if (program == NULL) continue;
-        view->others[view->count - view->own_count] = (struct other){ group->name, pipeline->name };
+        OWNED(diag_list) ignored = { 0 };
+        struct program *program = NULL;
+        int rc = vpl_compile(&program, text_of(pipeline->source), options, &ignored);
+        view->others_bytes += rc == 0 ? program->expanded_bytes : LIMIT_VPL_SOURCE_BYTES_MAX;
+        if (rc != 0) continue;
+        view->others[view->count - view->own_count] = (struct other){ group->name, pipeline->name, program };
         view->programs[view->count++] = program;
     }
 }
@@ -127,25 +96,24 @@ static bool is_told(const struct program *program, const struct feedback *found)
 
 /* Puts a warning for each stream of the group's programs whose outputs come back to it by way of another pipeline. `programs` are those of `spec`,
  * in order. Of other groups it looks at the pipelines that use the same connectors of the cluster, at most LIMIT_FEEDBACK_PROGRAMS_MAX. */
-static void put_feedback(struct json_writer *w, struct compile_cache *cache, const struct control *control, const struct spec *spec,
+static void put_feedback(struct json_writer *w, const struct control *control, const struct spec *spec,
                          const struct program *const *programs, const struct vpl_options *options)
 {
     struct feedback found[LIMIT_VPL_DIAGNOSTICS_MAX];
     struct other others[LIMIT_FEEDBACK_PROGRAMS_MAX];
     struct field_of_view view = { .others = others, .own_count = spec->pipelines.count, .count = spec->pipelines.count };
     view.programs = mem_zalloc_array(view.count + LIMIT_FEEDBACK_PROGRAMS_MAX, sizeof *view.programs);
-    cache_use_connectors(cache, options);
     for (uint32_t i = 0; i < view.own_count; i++) view.programs[i] = programs[i];
     MAP_EACH(entry, &control->groups) {
         const struct group *group = entry->value;
-        if (strcmp(group->name, spec->name) != 0) add_group(&view, cache, group, options);
+        if (strcmp(group->name, spec->name) != 0) add_group(&view, group, options);
     }
     if (view.count > 1) put_mismatches(w, spec, &view);
     uint32_t count = view.count == 1 ? 0 : feedback_find(view.programs, view.own_count, view.count, found, ARRAY_COUNT(found));
     for (uint32_t i = 0; i < count; i++)
         if (!is_told(view.programs[found[i].program], &found[i])) put_warning(w, spec, &view, &found[i]);
+    for (uint32_t i = 0; i < view.count - view.own_count; i++) program_free(others[i].program);
     free((void *)view.programs);
-    if (cache->bytes > CACHE_BYTES_MAX) compile_cache_free(cache);
 }
 
 /* ==== what an update forgets ======================================================================================== */
@@ -388,7 +356,7 @@ static int check_dead_letter(const struct control *control, const struct spec *s
     return fail_spec(why, "The dead letter connector '%s' does not exist", spec->dead_letter_connector);
 }
 
-int compile_group(struct compiled *out, struct compile_cache *cache, const struct control *control, const struct spec *spec, struct compile_failure *why)
+int compile_group(struct compiled *out, const struct control *control, const struct spec *spec, struct compile_failure *why)
 {
     *out = (struct compiled){ .pipelines_count = spec->pipelines.count };
     *why = (struct compile_failure){ 0 };
@@ -401,7 +369,7 @@ int compile_group(struct compiled *out, struct compile_cache *cache, const struc
     int rc = check_dead_letter(control, spec, why);
     json_begin_array(&w);
     for (uint32_t i = 0; rc == 0 && i < spec->pipelines.count; i++) rc = compile_pipeline(out, control, i, spec, &options, &w, why, &programs[i]);
-    if (rc == 0) put_feedback(&w, cache, control, spec, (const struct program *const *)programs, &options);
+    if (rc == 0) put_feedback(&w, control, spec, (const struct program *const *)programs, &options);
     for (uint32_t i = 0; i < spec->pipelines.count; i++) program_free(programs[i]);
     free(programs);
     json_end_array(&w);

@@ -1,4 +1,5 @@
-/* Programs of a group, compiled before anything is stored: which connectors they use, and what is wrong with them. Pure. */
+/* Programs of a group, compiled before anything is stored: which connectors they use, and what is wrong with them. Pure.
+ * The cost depends on user input, so compile only in a job (job.h). */
 #pragma once
 
 #include "common/vpl/program.h"
@@ -19,16 +20,8 @@ struct compile_failure {               /* owned: compile_failure_free */
     struct text_builder diagnostics;   /* JSON array */
 };
 
-/* Programs of other groups, which each deployment searches for circles: compiling them anew took longer than all else. It changes no answer. */
-struct compile_cache {                 /* zeroed is empty; owned: compile_cache_free */
-    struct map programs;               /* source -> struct program */
-    uint64_t connectors_hash;          /* of those that they were compiled with */
-    size_t bytes;
-};
-void compile_cache_free(struct compile_cache *cache);
-
 /* ERR_INVALID: *why tells. */
-MUST_CHECK int compile_group(struct compiled *out, struct compile_cache *cache, const struct control *control, const struct spec *spec,
+MUST_CHECK int compile_group(struct compiled *out, const struct control *control, const struct spec *spec,
                              struct compile_failure *why);
 void compiled_free(struct compiled *compiled);
 void compile_failure_free(struct compile_failure *why);

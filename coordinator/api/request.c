@@ -605,6 +605,17 @@ static bool enter_key(struct request *req)
 }
 
 /* ---- running the handler ---- */
+static void read_body_and_handle(struct request *req)
+{
+    if (!request_waits_for_share(req) || api_read_body(req)) req->handler->handle(req);
+}
+
+static void dispatch_read(struct request *req)
+{
+    if ((req->handler->flags & ROUTE_COMPILES) != 0) job_start(req, JOB_COMPILE, read_body_and_handle, NULL);
+    else read_body_and_handle(req);
+}
+
 /* One turn of the loop takes all requests that have arrived, and no heartbeat leaves meanwhile: a few hundred lists would unseat the leader. So who may
  * not write has a share of its time, viewers one and those without a key another. */
 static bool poll_share(struct request *req, bool is_late)
@@ -616,8 +627,7 @@ static bool poll_share(struct request *req, bool is_late)
     } else if (ahead_ms > allowed_ms) {
         request_retry(req, ahead_ms - allowed_ms, req->started_us / 1000 + LIMIT_READERS_WAIT_MS, poll_share);
     } else {
-        if ((req->handler->flags & ROUTE_COMPILES) != 0) api_handle_in_copy(req);
-        else if (api_read_body(req)) req->handler->handle(req);
+        dispatch_read(req);
         uint64_t took_us = clock_monotonic_ns() / 1000 - began_us;
         *even_us = (*even_us > began_us ? *even_us : began_us) + READERS_SHARE * (took_us < READ_COUNTED_US_MAX ? took_us : READ_COUNTED_US_MAX);
     }
@@ -632,7 +642,7 @@ bool request_waits_for_share(const struct request *req)
 static void handle_read(struct request *req)
 {
     if (request_waits_for_share(req)) (void)poll_share(req, false);
-    else req->handler->handle(req);
+    else dispatch_read(req);
 }
 
 /* Of a consistent read: the leader's state after it. */

@@ -25,7 +25,7 @@ enum route_flag {
     ROUTE_LOCAL = 64,              /* about this process, not about the replicated state: it neither waits nor takes ?consistency=strong */
     ROUTE_PEER = 128,              /* between coordinators */
     ROUTE_STRONG = 256,            /* a read that is always ?consistency=strong */
-    ROUTE_COMPILES = 512,          /* what it costs is up to the client: a viewer's runs in a copy of the process. The handler answers at once */
+    ROUTE_COMPILES = 512,          /* the whole handler runs as a job (job.h) */
 };
 
 struct api;
@@ -97,6 +97,8 @@ struct request {
     struct json_writer writer;
     struct api_headers headers;                    /* of the answer */
     struct request_answer held;
+    struct job *job;                               /* the latest one (job.c), or NULL */
+    struct compilation *compilation;               /* of a deployment (api_compile.c), or NULL */
     struct bytes_buffer *copied_answer;            /* in a copy of the process: the status (unsigned) and the body go here; else NULL */
 };
 

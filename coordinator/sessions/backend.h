@@ -6,6 +6,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "common/base/process_copy.h"
 #include "common/net/loop.h"
 #include "coordinator/control/command.h"
 #include "coordinator/sessions/auth.h"
@@ -22,8 +23,15 @@ struct backend_trial {
     struct text former;                /* another one that gets the same; empty: none */
     const struct backend_message *messages;
     uint32_t messages_count;
-    uint32_t seconds;                  /* after so many it is stopped */
-    void (*instead)(void *arg, struct bytes_buffer *answer);           /* other work under the same bounds, with the arg of done; NULL: none */
+};
+
+struct backend_job {
+    void (*run)(void *arg, struct bytes_buffer *result);       /* in the child process */
+    void (*done)(void *arg, struct bytes result);              /* borrows result; empty: the job exceeded a limit */
+    void *arg;
+    uint32_t cpu_s, timeout_ms;
+    size_t memory_bytes;
+    enum process_copy_priority priority;
 };
 
 struct backend {
@@ -52,8 +60,10 @@ struct backend {
     /* A file with the state of now (coordinator/backup.h), made beside the loop; passphrase NULL: without secrets. done gets nothing if the machine
      * has no room for it; an error means that it never runs. */
     MUST_CHECK int (*backup)(void *self, const char *passphrase, void (*done)(void *arg, struct bytes file), void *arg);
-    /* What programs would do with some messages (coordinator/trial.h). Borrows *trial for the call. An error means that done never runs. */
-    MUST_CHECK int (*trial)(void *self, const struct backend_trial *trial, void (*done)(void *arg, struct text answer), void *arg);
+    /* See coordinator/sandbox.h. */
+    MUST_CHECK int (*sandbox)(void *self, struct backend_job *job);
+    /* See coordinator/trial.h. */
+    void (*trial)(void *self, const struct backend_trial *trial, struct text_builder *out);
     void (*transfer)(void *self, uint32_t to_id, uint32_t timeout_ms, replog_done_fn done, void *arg);
 };
 

@@ -54,10 +54,10 @@ def test_a_viewers_programs_are_compiled_beside_the_loop(keyed):
 
 
 def test_the_search_for_circles_ends(fresh):
-    """Each of 25,600 sinks against as many sources took minutes."""
+    """Comparing each of 10,240 sinks with as many sources would exceed the compile limits."""
     api = fresh.coordinators[0].api
     fresh.add_mqtt_connector(url="mqtt://127.0.0.1:9")
-    wanted = group(100, WIDE + '.to(mq, topic: "out")\n')
+    wanted = group(40, WIDE + '.to(mq, topic: "out")\n')
     wanted["pipelines"][:0] = [{"name": a, "source": f'stream S = B.from(mq, topic: "{a}").to(mq, topic: "{b}")'} for a, b in ("ab", "ba")]
     assert [d["pipeline"] for d in api.post("explain", wanted, timeout=60).json["diagnostics"] if d["code"] == "W040"] == ["a", "b"]
 

@@ -9,6 +9,7 @@
 #include <uv.h>
 
 #include "common/base/mem.h"
+#include "coordinator/sandbox.h"
 #include "tests/sim/sim_wire.h"
 
 #define FIRST_ADDRESS 0x0a000001u        /* 10.0.0.1 is the first actor */
@@ -119,6 +120,21 @@ int uv_queue_work(uv_loop_t *loop, uv_work_t *work, uv_work_cb run, uv_after_wor
     work->work_cb = run;
     work->after_work_cb = done;
     (void)wire_call(on, sim_chance_ms(wire_sim(), wire_sim()->options.disk_ms_max), false, on_work, work);
+    return 0;
+}
+
+static void on_job(void *arg)
+{
+    const struct backend_job *job = arg;
+    OWNED(bytes_buffer) result = { 0 };
+    job->run(job->arg, &result);
+    job->done(job->arg, bytes_buffer_view(&result));
+}
+
+/* Replaces coordinator/sandbox.c. The job runs in this process, without limits, and takes no simulated time. */
+int sandbox_run(uv_loop_t *loop, struct backend_job *job)
+{
+    (void)wire_call(wire_loop_of(loop), 0, false, on_job, job);
     return 0;
 }
 

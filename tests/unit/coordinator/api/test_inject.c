@@ -60,13 +60,13 @@ TEST(a_program_with_foreign_connectors_names_them)
     CHECK_INT(json_parse(&json, TEXT("{\"name\":\"g\",\"pipelines\":[{\"name\":\"p\",\"source\":\"stream A = B.from(mq, topic: \\\"in/#\\\")\\n\"}],"
                                      "\"dead_letter\":{\"connector\":\"mq\",\"topic\":\"dead\"}}"), &error), 0);
     CHECK_INT(spec_parse(&spec, json, NULL, &text), 0);
-    CHECK_INT(compile_group(&compiled, &(struct compile_cache){ 0 }, f.control, spec, &why), 0);
+    CHECK_INT(compile_group(&compiled, f.control, spec, &why), 0);
     CHECK_INT(compiled.uses[0].count, 1);
     CHECK_STR(compiled.uses[0].connectors[0], "mq");
     compiled_free(&compiled);
     free(spec->dead_letter_topic);
     spec->dead_letter_topic = mem_strdup("in/dead");
-    CHECK_INT(compile_group(&compiled, &(struct compile_cache){ 0 }, f.control, spec, &why), ERR_INVALID);
+    CHECK_INT(compile_group(&compiled, f.control, spec, &why), ERR_INVALID);
     CHECK(why.is_spec);
     compile_failure_free(&why);
     spec_free(spec);
