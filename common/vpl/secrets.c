@@ -5,9 +5,11 @@
 #include "common/vpl/lexer.h"
 
 #define GLOBALS_DEPTH_MAX 8u  /* as the checker follows constants */
+#define NESTED_CONNECTORS_MAX 2u         /* commented out inside a declaration; the limit keeps the scan linear */
 
 struct param {                /* of a connector */
     struct text type, name;
+    bool is_secret;           /* the whole value is masked */
 };
 
 struct declaration {          /* of a connector, in the source */
@@ -22,6 +24,7 @@ struct scan {
     struct text *shown;       /* for each token: what stands for its string; empty: nothing else */
     struct map named;         /* globals that are values of parameters -> struct param, a secret one if there is any */
     LIST_OF(struct declaration) declarations;
+    bool has_new_names;       /* `named` changed since the last pass over the globals began */
     bool lacks_secrets;
 };
 
@@ -57,7 +60,9 @@ static void hide(struct scan *scan, uint32_t at, struct param *param)
     if (is_kind(scan, at, TOKEN_NAME)) {
         struct text name = name_at(scan, at, &at);
         struct param *other = map_get(&scan->named, name);
-        if (other == NULL || !text_is(shown_value(scan, other, TEXT("x")), CONNECTOR_MASK)) map_put(&scan->named, name, param);
+        if (other == param || (other != NULL && other->is_secret)) return;
+        map_put(&scan->named, name, param);
+        scan->has_new_names = true;
     } else if (is_kind(scan, at, TOKEN_STRING) && !text_is(scan->shown[at], CONNECTOR_MASK)) {
         struct text shown = shown_value(scan, param, value);
         if (!text_equal(shown, value)) scan->shown[at] = shown;
@@ -65,14 +70,21 @@ static void hide(struct scan *scan, uint32_t at, struct param *param)
     }
 }
 
+static bool begins_global(const struct scan *scan, uint32_t at)
+{
+    struct text word = scan->tokens.items[at].text;
+    if (!is_kind(scan, at + 1, TOKEN_NAME)) return false;
+    return text_is(word, "let") || text_is(word, "const") || text_is(word, "var");
+}
+
 /* `let NAME [: type] = value`, wherever it stands; `at` is `let`. */
 static void hide_global(struct scan *scan, uint32_t at)
 {
-    struct text word = scan->tokens.items[at].text;
-    if (!(text_is(word, "let") || text_is(word, "const") || text_is(word, "var")) || !is_kind(scan, at + 1, TOKEN_NAME)) return;
+    if (!begins_global(scan, at)) return;
     struct param *param = map_get(&scan->named, name_at(scan, at + 1, &at));
     if (param == NULL) return;
-    while (at < scan->tokens.count && !is_kind(scan, at, TOKEN_IS) && !scan->tokens.items[at].is_first) at++;
+    for (; at < scan->tokens.count && !is_kind(scan, at, TOKEN_IS) && !scan->tokens.items[at].is_first; at++)
+        if (begins_global(scan, at)) return;
     while (is_kind(scan, at, TOKEN_IS) || is_kind(scan, at, TOKEN_PAREN_OPEN)) at++;
     if (at < scan->tokens.count) hide(scan, at, param);
 }
@@ -93,24 +105,35 @@ static bool is_close(enum token_kind kind)
     return kind == TOKEN_PAREN_CLOSE || kind == TOKEN_BRACKET_CLOSE || kind == TOKEN_BRACE_CLOSE;
 }
 
+/* Returns the index of the token `kind` if `connector X = kind(` begins at token `at`, otherwise 0. */
+static uint32_t connector_kind_at(const struct scan *scan, uint32_t at)
+{
+    if (!is_kind(scan, at + 1, TOKEN_NAME) || !text_is(scan->tokens.items[at].text, "connector")) return 0;
+    (void)name_at(scan, at + 1, &at);
+    if (!is_kind(scan, at, TOKEN_IS) || !is_kind(scan, at + 1, TOKEN_NAME)) return 0;
+    return is_kind(scan, at + 2, TOKEN_PAREN_OPEN) ? at + 1 : 0;
+}
+
 /* `connector X = kind(name: value, ...)`, `at` is `connector`. */
 static void hide_connector(struct scan *scan, uint32_t at)
 {
     const struct token *tokens = scan->tokens.items;
-    if (!text_is(tokens[at].text, "connector") || !is_kind(scan, at + 1, TOKEN_NAME)) return;
+    uint32_t kind_at = connector_kind_at(scan, at);
+    if (kind_at == 0) return;
     struct declaration declaration = { .from = tokens[at].from, .is_literal = begins_declaration(scan, at) };
     struct param *param = NULL;
-    uint32_t depth = 1;
-    (void)name_at(scan, at + 1, &at);
-    if (!is_kind(scan, at, TOKEN_IS) || !is_kind(scan, at + 1, TOKEN_NAME) || !is_kind(scan, at + 2, TOKEN_PAREN_OPEN)) return;
-    struct text type = tokens[at + 1].text;
-    for (at += 3; at < scan->tokens.count && depth > 0 && !begins_declaration(scan, at); at++) {
+    uint32_t depth = 1, nested = 0, name_end = 0;
+    struct text type = tokens[kind_at].text;
+    for (at = kind_at + 2; at < scan->tokens.count && depth > 0 && !begins_declaration(scan, at); at++) {
+        if (connector_kind_at(scan, at) != 0 && ++nested > NESTED_CONNECTORS_MAX) break;
         depth += is_open(tokens[at].kind);
         depth -= is_close(tokens[at].kind);
         if (depth == 1 && is_kind(scan, at, TOKEN_NAME) && is_kind(scan, at + 1, TOKEN_COLON)) {
             param = arena_alloc(&scan->front.arena, sizeof *param);
-            *param = (struct param){ type, tokens[at++].text };
-        } else if (param != NULL) {
+            *param = (struct param){ .type = type, .name = tokens[at++].text };
+            param->is_secret = text_is(shown_value(scan, param, TEXT("x")), CONNECTOR_MASK);
+        } else if (param != NULL && at >= name_end) {
+            if (is_kind(scan, at, TOKEN_NAME)) (void)name_at(scan, at, &name_end);
             hide(scan, at, param);
             declaration.is_literal &= tokens[at].kind != TOKEN_NAME || text_is(tokens[at].text, "true") || text_is(tokens[at].text, "false");
         }
@@ -173,18 +196,25 @@ static void scan_free(struct scan *scan)
     arena_free(&scan->front.arena);
 }
 
+static bool contains(struct text source, const char *part)
+{
+    return source.length > 0 && memmem(source.data, source.length, part, strlen(part)) != NULL;
+}
+
 /* Without a connector there is nothing to hide. */
 static void scan_read(struct scan *scan, struct text source, bool with_comments)
 {
     static const struct vpl_options options = { .mode = VPL_CHECK };
     *scan = (struct scan){ .front = { .source = source, .options = &options }, .source = source };
-    if (source.length == 0 || memmem(source.data, source.length, "connector", 9) == NULL) return;
+    if (!contains(source, "connector")) return;
     scan->tokens = lexer_run(&scan->front);
     if (with_comments) read_comments(scan);
     scan->shown = arena_zalloc(&scan->front.arena, scan->tokens.count * sizeof *scan->shown);
     for (uint32_t i = 0; i < scan->tokens.count; i++) hide_connector(scan, i);
-    for (uint32_t depth = 0; depth < GLOBALS_DEPTH_MAX && scan->named.count > 0; depth++)
+    for (uint32_t depth = 0; depth < GLOBALS_DEPTH_MAX && scan->has_new_names; depth++) {
+        scan->has_new_names = false;
         for (uint32_t i = 0; i < scan->tokens.count; i++) hide_global(scan, i);
+    }
 }
 
 /* ---- writing -------------------------------------------------------------------------------------------------------- */
@@ -220,8 +250,9 @@ static void append_shown(struct text_builder *out, struct text source, bool with
 void vpl_append_shown(struct text_builder *out, struct text source)
 {
     OWNED(text_builder) program = { 0 };
-    append_shown(&program, source, false, false);
-    append_shown(out, text_builder_view(&program), true, false);
+    bool may_have_comments = contains(source, "#") || contains(source, "/*");
+    append_shown(may_have_comments ? &program : out, source, false, false);
+    if (may_have_comments) append_shown(out, text_builder_view(&program), true, false);
 }
 
 static struct text declaration_text(const struct scan *scan, uint32_t at)
