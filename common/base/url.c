@@ -148,21 +148,36 @@ static struct text password_of(struct text authority)
     const char *colon = at == NULL ? NULL : memchr(authority.data, ':', (size_t)(at - authority.data));
     return colon == NULL ? TEXT("") : text_slice(colon + 1, (size_t)(at - colon) - 1);
 }
+static struct text first_query_value(struct text query)
+{
+    struct text pair, name, value = TEXT("");
+    for (bool has_more = true; has_more && value.length == 0;) {
+        has_more = text_cut(query, '&', &pair, &query);
+        if (!text_cut(pair, '=', &name, &value)) value = pair;
+    }
+    return value;
+}
+static struct text suffix_from(struct text source, size_t from)
+{
+    return text_slice(source.data + from, source.length - from);
+}
 struct text url_secret(struct text source, size_t from)
 {
-    const char *begin = source.length == 0 ? NULL : memmem(source.data, source.length, "://", 3);
-    bool is_target = text_starts_with(source, "/");
-    if (begin == NULL && !is_target) return TEXT("");
-    const char *first = source.data + from;
-    struct text rest = is_target ? source : text_slice(begin + 3, source.length - (size_t)(begin + 3 - source.data)), head, pair, name, secret;
-    bool has_more = text_cut(rest, '?', &head, &rest);
-    text_cut(head, '/', &head, &pair);
-    secret = password_of(head);
-    while ((secret.length == 0 || secret.data < first) && has_more) {
-        has_more = text_cut(rest, '&', &pair, &rest);
-        if (!text_cut(pair, '=', &name, &secret)) secret = pair;
+    if (from >= source.length) return TEXT("");
+    /* Only a query value ends at "&". Resuming there keeps a scan of the whole URL linear. */
+    if (from > 0 && source.data[from] == '&') return first_query_value(suffix_from(source, from + 1));
+    struct text rest = source, head, query, authority, path;
+    if (!text_starts_with(source, "/")) {
+        const char *scheme_end = memmem(source.data, source.length, "://", 3);
+        if (scheme_end == NULL) return TEXT("");
+        rest = suffix_from(source, (size_t)(scheme_end + 3 - source.data));
     }
-    return secret.length == 0 || secret.data < first ? TEXT("") : secret;
+    bool has_query = text_cut(rest, '?', &head, &query), has_path = text_cut(head, '/', &authority, &path);
+    struct text password = password_of(authority);
+    if (from == 0 && password.length > 0) return password;
+    bool is_path_next = has_path && path.length > 0 && path.data >= source.data + from;
+    if (is_path_next && read_scheme(&(struct url){ 0 }, &source, URL_HTTP)) return path;
+    return has_query ? first_query_value(query) : TEXT("");
 }
 void url_append_masked(struct text_builder *out, struct text source)
 {

@@ -37,8 +37,9 @@ MUST_CHECK int url_parse_with_user(struct url *out, const char *source, unsigned
 /* http://host:port or https://host:port, with or without "/" at its end: where a process listens. Paths are appended to it. */
 bool url_is_address(const char *source);
 
-/* What nobody shall read in a URL: the password, and each value of the query, where keys and signatures stand. The first of them that begins at or
- * behind `from`, as it is written there; empty: there is none (any more), or it is neither a URL nor its target (/path?query). */
+/* Returns the next secret in a URL or a request target (/path?query), or an empty text. Secrets are the password, each
+ * query value, and the path of an http or https URL, which is the credential of many webhooks. `from` is 0 or the
+ * offset of the end of the previous secret. */
 struct text url_secret(struct text source, size_t from);
 /* The URL with "***" for each of them; anything else as it is. */
 void url_append_masked(struct text_builder *out, struct text source);

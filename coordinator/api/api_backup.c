@@ -3,6 +3,7 @@
 #include "common/base/connector_params.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "common/base/url.h"
 #include "common/vpl/secrets.h"
 #include "coordinator/api/api.h"
 
@@ -53,8 +54,17 @@ static void hide_version(struct group_version *version)
     mem_replace(&version->spec, text_builder_cstr(&normal));
 }
 
+static void hide_url(char **url)
+{
+    OWNED(text_builder) shown = { 0 };
+    if (*url == NULL) return;
+    url_append_masked(&shown, text_of(*url));
+    mem_replace(url, text_builder_cstr(&shown));
+}
+
 void backup_hide_secrets(struct control *c)
 {
+    hide_url(&c->scaling.webhook_url);
     MAP_EACH(entry, &c->workers) mem_free_at(&((struct worker *)entry->value)->api_key);
     MAP_EACH(entry, &c->connectors) hide_params(&((struct connector *)entry->value)->spec);
     MAP_EACH(entry, &c->groups) {
@@ -87,6 +97,7 @@ static void put_if_missing(struct json_writer *w, const struct connector_spec *c
 
 void backup_put_missing(struct json_writer *w, const struct control *c)
 {
+    if (connector_param_is_masked(text_of(c->scaling.webhook_url))) json_put_cstr(w, "scaling policy: webhook_url");
     MAP_EACH(entry, &c->connectors) put_if_missing(w, &((const struct connector *)entry->value)->spec);
     MAP_EACH(entry, &c->groups) {
         const struct group *group = entry->value;

@@ -61,7 +61,8 @@ SHOWN = {"host": "b1", "port": "1883", "password": "***", "tls": "false"}
 
 @pytest.mark.parametrize("stored, changes, secret", [
     (MQTT["params"], ({"host": "b9"}, {"port": "1884"}, {"tls": "true"}, {"client": "paho"}, {"ca_file": "/mine"}), "password"),
-    ({"url": "https://h/x", "token": "secret"}, ({"url": "http://h/x"}, {"url": "https://mine/x"}, {"ca_file": "/mine"}), "token"),
+    ({"url": "https://h/secret"}, ({"url": "https://mine/***"}, {"ca_file": "/mine"}), "url"),
+    ({"url": "https://h/", "token": "secret"}, ({"url": "http://h/x"}, {"url": "https://mine/x"}, {"ca_file": "/mine"}), "token"),
     ({"url": "https://h/?key=secret"}, ({"url": "https://mine/?key=***"}, {"ca_file": "/mine"}), "url"),
 ])
 def test_a_stored_secret_is_sent_to_no_other_address(api, stored, changes, secret):

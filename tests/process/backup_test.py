@@ -136,7 +136,7 @@ def test_without_secrets_it_says_which_are_missing_and_runs_when_they_are_back()
         path = old.folder / "c.backup"
         old.add_mqtt_connector(username="u", password=SECRET)
         old.add_mqtt_connector("by_name", username="u", password="env:PERUN_SECRET_WORD")
-        hook = {"name": "hook", "connector_type": "http", "params": {"url": "https://h/x", "ca_file": "/etc/ca.pem"}}
+        hook = {"name": "hook", "connector_type": "http", "params": {"url": "https://h/", "ca_file": "/etc/ca.pem"}}
         assert old.api().post("connectors", hook).json == hook
         own = f'connector own = mqtt(host: "127.0.0.1", port: {old.broker.port}, username: "u", password: "{SECRET}")\n'
         program = filter_program("in/0", "out/0")
@@ -167,6 +167,34 @@ def test_without_secrets_it_says_which_are_missing_and_runs_when_they_are_back()
             files.write_text(json.dumps({"connectors": [mq], "groups": [spec]}))
             perun("apply", "-f", files, "--server", new.coordinators[0].url)
             wait_running(new)
+
+
+def test_the_path_of_a_webhook_url_is_a_secret():
+    with Cluster(coordinators=1, workers=1) as cluster:
+        api, path = cluster.api(), cluster.folder / "c.backup"
+        server = f"http://127.0.0.1:{free_port()}"
+        url = f"{server}/services/pathSecret"
+        cluster.add_mqtt_connector()
+        hook = api.post("connectors", {"name": "hook", "connector_type": "http", "params": {"url": url}}).json
+        assert hook["params"] == {"url": f"{server}/***"}
+        policy = {"min_workers": 1, "max_workers": 2, "up_threshold": 5.0, "down_threshold": 1.0, "cooldown_secs": 60}
+        assert api.put("scaling-policy", {**policy, "webhook_url": url}).json["webhook_url"] == f"{server}/***"
+        source = (f'let address = "{url}"\nconnector a = http(url: address)\nconnector b = http(url: "{url}")\n'
+                  'stream S = E.from(mq, topic: "in").to(a).to(b).to(hook)\n')
+
+        def deploy(program):
+            return api.put("pipeline-groups/g?wait=1", {"pipelines": [{"name": "p", "source": program}]}).json
+        shown = deploy(source)["sources"]["p"]
+        assert shown == source.replace("services/pathSecret", "***")
+        assert deploy(shown)["version"] == 1
+        for route in "connectors", "events", "pipeline-groups/g/history?version=1", "pipelines/g/p/operators":
+            answer = api.get(route)
+            assert answer.status == 200 and b"pathSecret" not in answer.body, route
+        perun("backup", "save", path, "--server", cluster.coordinators[0].url)
+        assert b"pathSecret" not in path.read_bytes()
+        assert about(path)["missing"] == ["scaling policy: webhook_url", "connector hook: url", "program g/p"]
+        for part in cluster.coordinators + cluster.workers:
+            assert "pathSecret" not in "".join(part.process.lines)
 
 
 def test_the_commands_of_operating_md_do_what_it_says(tmp_path):

@@ -22,7 +22,8 @@ TEST(programs_are_shown_without_their_passwords)
 {
     CHECK_STR(shown("connector A = mqtt(host: \"h\", username: \"u\", password: \"p\\\"w\", port: 1) # p\nstream S = X.from(A, topic: \"t\")"),
               "connector A = mqtt(host: \"h\", username: \"u\", password: \"***\", port: 1) # p\nstream S = X.from(A, topic: \"t\")");
-    CHECK_STR(shown("connector A = http(url: \"https://u:pw@h/x\", token: \"t\")"), "connector A = http(url: \"https://u:***@h/x\", token: \"***\")");
+    CHECK_STR(shown("connector A = http(url: \"https://u:pw@h/x\", token: \"t\")"),
+              "connector A = http(url: \"https://u:***@h/***\", token: \"***\")");
     CHECK_STR(shown("connector A = mqtt(url: \"mqtt://u@h:1/x:y@z\", pasword: \"pw\")"), "connector A = mqtt(url: \"mqtt://u@h:1/x:y@z\", pasword: \"***\")");
     CHECK_STR(shown("let pw: str = \"x\"\nlet same = pw\nlet other = \"y\"\nconnector A = mqtt(host: other, password: same)"),
               "let pw: str = \"***\"\nlet same = pw\nlet other = \"y\"\nconnector A = mqtt(host: other, password: same)");
