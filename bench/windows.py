@@ -5,10 +5,10 @@ import pathlib
 import random
 import re
 import subprocess
+import sys
 import time
 
 from bench.flink import peer
-from tests.harness import former
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 OUT = ROOT / "build/bench"
@@ -126,13 +126,26 @@ def flink(name, short, long, events):
     return (seconds[1] - seconds[0]) / events * 1e9
 
 
+def build_baseline():
+    """Builds STATELESS_COMMIT, which calibrates the thresholds for this CPU, and returns the binary's path."""
+    source = OUT / STATELESS_COMMIT[:12]
+    archive = subprocess.run(["git", "archive", STATELESS_COMMIT], cwd=ROOT, capture_output=True, check=False)
+    if archive.returncode != 0:
+        raise SystemExit(f"this clone lacks the baseline commit {STATELESS_COMMIT[:7]}: run git fetch --unshallow")
+    source.mkdir(exist_ok=True)
+    subprocess.run(["tar", "-x", "-C", source], input=archive.stdout, check=True)
+    env = {**os.environ, "GIT_DIR": os.devnull, "PERUN_COMMIT": STATELESS_COMMIT[:7]}
+    for arguments in (["-B", "build", "-G", "Ninja", "-DPERUN_TESTS=OFF", "-DCMAKE_BUILD_TYPE=Release"],
+                      ["--build", "build", "--target", "perun"]):
+        subprocess.run(["cmake", *arguments], cwd=source, env=env, stdout=sys.stderr, check=True)
+    return source / "build/perun"
+
+
 def run(quick):
     OUT.mkdir(parents=True, exist_ok=True)
     few, many = (100_000, 600_000) if quick else (700_000, 3_000_000)             # behind the first the longest window is full
     short, long = write_events(few), write_events(many)
-    if not former.is_in_history(STATELESS_COMMIT):
-        raise SystemExit(f"the gates are measured by commit {STATELESS_COMMIT[:7]}, which this clone does not have: git fetch --unshallow")
-    stateless = former.build_former("perun", STATELESS_COMMIT, ["-G", "Ninja", "-DPERUN_TESTS=OFF", "-DCMAKE_BUILD_TYPE=Release"]) / "perun"
+    stateless = build_baseline()
     workloads = {"filter": (FILTER, FILTER_NS), **WORKLOADS}
     jobs = {"stateless": (FILTER, long, (stateless, "simulate")), **{name: (program, long) for name, (program, _) in workloads.items()}}
     ours = measure(jobs, few, many, 3 if quick else 15)

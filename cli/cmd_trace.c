@@ -284,7 +284,7 @@ static void fail(struct traced *traced)
 {
     struct trace *trace = traced->trace;
     unsigned status = traced->stream.status;
-    if (status == 200) fputs("perun trace: this coordinator is of an earlier version; use the perun of that version, or another --server\n", stderr);
+    if (status == 200) fputs("perun trace: the response is not an event stream; check --server\n", stderr);
     else event_stream_print_refusal(&traced->stream, trace->client);
     if (status == 503 && trace->pipelines_count > 1) fputs("perun trace: each pipeline takes a stream: name one of them\n", stderr);
     trace->exit_code = EXIT_FAILED;

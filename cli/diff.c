@@ -78,7 +78,7 @@ static bool has_hidden(const struct client_answer *answer)
     return answer->body != NULL && strstr(answer->body, "***") != NULL;
 }
 
-/* What the coordinator would make of it. A viewer may not ask that, and older ones do not know the question: then *plan stays empty. */
+/* What the coordinator would make of it. A viewer may not ask that: then *plan stays empty. */
 static int try_connector(struct client *client, const struct spec_item *item, bool is_new, struct client_answer *plan)
 {
     OWNED(text_builder) path = { 0 };
@@ -87,12 +87,12 @@ static int try_connector(struct client *client, const struct spec_item *item, bo
     text_append_cstr(&path, "?dry_run=true");
     int exit_code = client_call(client, is_new ? HTTP_POST : HTTP_PUT, text_builder_cstr(&path), item->body, plan);
     if (exit_code != EXIT_DONE || client_outcome(plan) == EXIT_DONE) return exit_code;
-    if (plan->status != 403 && strcmp(json_text_or(plan->json, "code", ""), "invalid_parameter") != 0) {
+    if (plan->status != 403) {
         spec_item_print_refusal(client, item, plan);
         return client_outcome(plan);
     }
-    fprintf(stderr, "perun: connector %s is not checked, and its users are not named: %s\n", item->name,
-            plan->status == 403 ? "that needs an operator's key" : "this coordinator is too old for that");
+    fprintf(stderr, "perun: connector %s is not checked, and its users are not named: that needs an operator's key\n",
+            item->name);
     client_answer_free(plan);
     return EXIT_DONE;
 }

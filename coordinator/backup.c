@@ -211,6 +211,23 @@ static bool decrypt(struct bytes_buffer *out, const struct head *head, struct te
     return cipher(out, false, key_of(passphrase, head->salt), line, bytes_of(body.data, body.length - sizeof tag), tag);
 }
 
+static int refuse_obsolete(uint32_t format, struct text_builder *why)
+{
+    text_append_format(why, "the backup was written by an older perun (format %u, oldest supported: %u). "
+                            "Restore it with the version that wrote it", format, CONTROL_FORMAT_MIN);
+    return ERR_OBSOLETE;
+}
+
+static int read_state(struct control *control, struct bytes state, struct text_builder *why)
+{
+    struct format_scan scan = { 0 };
+    format_scan_snapshot(&scan, state);
+    if (scan.is_obsolete) return refuse_obsolete(scan.format, why);
+    if (control_restore(control, state) == 0) return 0;
+    return refuse(ERR_CORRUPT, why,
+                  "its checksum is right, but its state cannot be read: this is a bug, keep the file for the report");
+}
+
 /* *control stays NULL if it is encrypted and there is no passphrase. */
 static int read_file(struct head *head, struct control **control, struct bytes file, const char *passphrase, struct text_builder *why)
 {
@@ -223,12 +240,12 @@ static int read_file(struct head *head, struct control **control, struct bytes f
         text_append_format(why, "perun %s has made it, which is newer than this one (%s): use that", head->version, version_text());
         return ERR_UNSUPPORTED;
     }
+    if (control_format_is_obsolete(head->format)) return refuse_obsolete(head->format, why);
     if (head->salt != NULL && passphrase == NULL) return 0;
     bool is_open = head->salt == NULL || decrypt(&plain, head, line, body, passphrase);
     *control = control_new();
     if (!is_open) rc = refuse(ERR_REFUSED, why, "it was encrypted with another passphrase");
-    else if (control_restore(*control, head->salt == NULL ? body : bytes_buffer_view(&plain)) != 0)
-        rc = refuse(ERR_CORRUPT, why, "its checksum is right, but its state cannot be read: this is a bug, keep the file for the report");
+    else rc = read_state(*control, head->salt == NULL ? body : bytes_buffer_view(&plain), why);
     bytes_buffer_free(&plain);
     return rc;
 }

@@ -26,10 +26,12 @@
 
 /* ---- the machine of the log ---- */
 /* Skipping what others apply would make this coordinator's state another one. */
-static void stop_if_too_old(int rc)
+static void exit_if_incompatible(int rc)
 {
-    if (rc != ERR_UNSUPPORTED) return;
-    log_event(EVENT_RAFT_FATAL, "cause=%s", log_quote("the group is newer than this coordinator: update it"));
+    if (rc != ERR_UNSUPPORTED && rc != ERR_OBSOLETE) return;
+    const char *cause = "the group is newer than this coordinator: update it";
+    if (rc == ERR_OBSOLETE) cause = "the cluster uses an older, unsupported format: use the cluster's perun version";
+    log_event(EVENT_RAFT_FATAL, "cause=%s", log_quote(cause));
     _exit(1);
 }
 
@@ -37,7 +39,7 @@ static int on_apply(void *self, uint64_t index, struct bytes command)
 {
     struct node *node = self;
     int result = control_apply_bytes(node->control, index, command);
-    stop_if_too_old(result);
+    exit_if_incompatible(result);
     node_state_check_applied(node, index);
     return result;
 }
@@ -51,7 +53,7 @@ static int on_snapshot(void *self, struct bytes_buffer *out)
 static int on_restore(void *self, struct bytes snapshot)
 {
     int rc = control_restore(((struct node *)self)->control, snapshot);
-    stop_if_too_old(rc);
+    exit_if_incompatible(rc);
     return rc;
 }
 
@@ -490,7 +492,9 @@ int coordinator_main(const struct coordinator_options *options)
     configure_log(&node.config);
     take_precedence();
     log_event(EVENT_STARTED, "role=coordinator version=%s commit=%s", version_text(), version_commit());
-    if (options->join.count > 0 && join_group(&node.config, &why) != 0) {
+    int rc = options->ephemeral ? 0 : check_stored_format(options->data_dir, &why);
+    if (rc == 0 && options->join.count > 0) rc = join_group(&node.config, &why);
+    if (rc != 0) {
         node_config_free(&node.config);
         return fail_start(&why, 1);
     }

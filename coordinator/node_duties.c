@@ -57,18 +57,6 @@ static struct command *leader_changed(struct node *node, const struct replog_sta
     return command;
 }
 
-static struct command *format_raised(struct node *node)
-{
-    const struct control *control = node->control;
-    uint32_t common = CONTROL_FORMAT;
-    for (uint32_t i = 0; i < control->members_count; i++)
-        if (control->members[i].format < common) common = control->members[i].format;
-    if (control->members_count == 0 || common <= control->format) return NULL;
-    struct command *command = command_new(COMMAND_FORMAT_RAISED, clock_wall_ms(), node->config.id);
-    command->format_raised.format = common;
-    return command;
-}
-
 static bool is_voter(const struct replog_status *status, uint32_t id)
 {
     for (uint32_t i = 0; i < status->voters_count; i++)
@@ -173,7 +161,7 @@ void node_duties(struct node *node)
         propose_duty(node, leader_changed(node, &status));
         for (uint32_t i = 0; i < node->config.peers_count; i++) propose_duty(node, founder_put(node, &status, &node->config.peers[i]));
         propose_duty(node, scaling_seeded(node));
-        propose_duty(node, format_raised(node));
+        propose_duty(node, plan_format(node->control, clock_wall_ms(), node->config.id));
         propose_duty(node, plan_retention(node->control, clock_wall_ms(), node->config.id));
         propose_duty(node, node_state_check_next(node));
     }

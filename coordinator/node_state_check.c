@@ -79,7 +79,7 @@ struct command *node_state_check_next(const struct node *node)
     const struct node_hash *own = &node->hash;
     bool is_to_tell = own->is_ready && own->index == control->check.index;
     bool is_due = !own->is_under_way && control->applied_index >= control->check.index + CHECK_ENTRIES + CHECK_ENTRIES_EACH * control->instances.count;
-    if (control->format < 2 || control->members_count < 2 || (!is_to_tell && !is_due)) return NULL;
+    if (control->members_count < 2 || (!is_to_tell && !is_due)) return NULL;
     struct command *command = command_new(COMMAND_STATE_CHECKED, clock_wall_ms(), node->config.id);
     if (is_to_tell) command->state_checked = (struct command_state_checked){ .index = own->index, .hash = own->value };
     return command;

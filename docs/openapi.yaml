@@ -107,7 +107,7 @@ coordinator:
     summary: Deploys a pipeline group
     request: Spec
     answers: {200: Group, 201: Group}
-    errors: [group_exists, older_members, superseded, invalid_spec, invalid_vpl, no_workers_available]
+    errors: [group_exists, superseded, invalid_spec, invalid_vpl, no_workers_available]
   groups_list: {summary: Pipeline groups, answers: {200: {page: pipeline_groups, of: Group}}}
   group_get: {summary: A pipeline group, answers: {200: Group}, errors: [group_not_found]}
   group_put:
@@ -115,7 +115,7 @@ coordinator:
     headers: [if-match]
     request: SpecOfPath
     answers: {200: [Group, Plan], 201: Group}
-    errors: [older_members, superseded, version_mismatch, invalid_spec, invalid_vpl]
+    errors: [superseded, version_mismatch, invalid_spec, invalid_vpl]
   group_delete:
     summary: Removes a pipeline group
     headers: [if-match]
@@ -149,7 +149,7 @@ coordinator:
     summary: Says what a group would change and where it would go
     request: Spec
     answers: {200: Plan}
-    errors: [older_members, invalid_spec, invalid_vpl]
+    errors: [invalid_spec, invalid_vpl]
   trial:
     summary: "What a program would do with some events; nothing is published"
     request:
@@ -220,7 +220,7 @@ coordinator:
       properties: {address: string, node_id: {type: integer, minimum: 1, maximum: LIMIT_RAFT_NODES_MAX}, raft_address: string, spare: boolean}
       optional: [node_id, raft_address, spare]
     answers: {202: {properties: {<<: &place {node_id: integer, address: string, raft_address: string}, role: {const: spare}, members: {items: Place}}}}
-    errors: [member_exists, older_members, no_raft_port]
+    errors: [member_exists, no_raft_port]
   member_promote: {summary: Lets a spare vote, answers: {200: Member}, errors: [member_not_found]}
   member_remove:
     summary: Removes a coordinator from the group

@@ -5,55 +5,26 @@
 #include <fcntl.h>
 #include <inttypes.h>
 #include <raft.h>
-#include <raft/uv.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/file.h>
 #include <sys/stat.h>
 #include <unistd.h>
-#include <uv.h>
 
 #include "common/base/clock.h"
 #include "common/base/err.h"
 #include "common/base/file.h"
-#include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/base/rng.h"
 #include "raft/log_store.h"
+#include "raft/machine_glue.h"
 #include "raft/message_codec.h"
 #include "raft/transport.h"
 
 /* ==== logs that are written anew ==================================================================================== */
-/* One that an earlier version left behind in the disk format of libraft, one of a group that has lost its majority, and one that begins with a state
- * from elsewhere. What is read is freed with the process: this is done once. */
-
-static void on_closed(struct raft_io *io)
-{
-    (void)io;
-}
-
-static int read_old(const char *from, uint64_t node, struct log_loaded *out, struct text_builder *why)
-{
-    uv_loop_t loop;
-    struct raft_uv_transport transport = { 0 };
-    struct raft_io io = { 0 };
-    INVARIANT(uv_loop_init(&loop) == 0 && raft_uv_tcp_init(&transport, &loop) == 0);
-    int rc = raft_uv_init(&io, &loop, from, &transport);
-    if (rc == 0) {
-        raft_uv_set_auto_recovery(&io, false);
-        rc = io.init(&io, node, "127.0.0.1:0");
-        if (rc == 0) rc = io.load(&io, &out->term, &out->vote, &out->snapshot, &out->start_index, &out->entries, &out->entries_count);
-        if (rc != 0) text_append_format(why, "the log of an earlier version in %s cannot be read: %s", from, io.errmsg);
-        io.close(&io, on_closed);
-        (void)uv_run(&loop, UV_RUN_DEFAULT);
-        raft_uv_close(&io);
-    }
-    raft_uv_tcp_close(&transport);
-    (void)uv_run(&loop, UV_RUN_DEFAULT);
-    (void)uv_loop_close(&loop);
-    return rc == 0 ? 0 : ERR_CORRUPT;
-}
+/* Used to recover from the loss of a majority and to restore a backup. Both run once per process, so the loaded log is
+ * not freed. */
 
 /* Entries that the snapshot has are left out: whoever lacks them gets the snapshot. */
 static int write_entries(struct log_store *store, const struct log_loaded *old, struct text_builder *why)
@@ -85,33 +56,13 @@ static int write_new(const char *to, uint64_t node, const struct log_loaded *old
     return rc;
 }
 
-/* As libraft gave it: the entries of a batch lie in one piece. */
-static void free_old(struct log_loaded *old)
-{
-    for (size_t i = 0; i < old->entries_count; i++)
-        if (i == 0 || old->entries[i].batch != old->entries[i - 1].batch) raft_free(old->entries[i].batch);
-    raft_free(old->entries);
-    snapshot_files_free(old->snapshot);
-}
-
-/* `from` is a folder of libraft; `to` is made. It is whole if this returns 0. ERR_CORRUPT: `from` is damaged; ERR_IO. */
-static int convert_log(const char *from, const char *to, uint64_t node, struct text_builder *why)
-{
-    struct log_loaded old = { 0 };
-    int rc = read_old(from, node, &old, why);
-    if (rc == 0 && mkdir(to, 0700) != 0) rc = disk_error(why, "make", to, -errno);
-    if (rc == 0) rc = write_new(to, node, &old, why);
-    free_old(&old);
-    return rc;
-}
-
 /* ---- a group that has lost its majority ---- */
 
 static int read_own(const char *from, struct log_loaded *out, struct log_position *last, struct text_builder *damage, struct text_builder *why)
 {
     struct disk disk;
     struct log_store store;
-    int rc = disk_open(&disk, from, why);
+    int rc = disk_open_read_only(&disk, from, why);
     if (rc != 0) return rc;
     rc = log_store_open(&store, &disk, 0, 0, LOG_STORE_TO_READ, why);
     if (rc == 0) rc = log_store_load(&store, out, why);
@@ -295,22 +246,29 @@ static void remove_folder(const char *path)
     (void)rmdir(path);
 }
 
-/* The folder `log` is that of an earlier version. It goes when what is in it is safely in the new one. */
-static int take_over_old_log(struct directory *d, struct text_builder *why)
+/* An interrupted replog_recover leaves this directory behind. */
+static void remove_unfinished_recovery(const struct directory *d)
 {
-    char *old = path_join(d->path, "log"), *aside = path_join(d->path, "raft.new");
-    bool is_there = access(old, F_OK) == 0, is_converted = access(d->log_path, F_OK) == 0;
-    int rc = 0;
+    char *aside = path_join(d->path, "raft.new");
     remove_folder(aside);
-    if (is_there && !is_converted && !d->is_new) {
-        rc = convert_log(old, aside, d->node, why);
-        if (rc == 0 && (rename(aside, d->log_path) != 0 || !file_sync_folder_of(d->log_path))) rc = disk_error(why, "rename", aside, -errno);
-        if (rc == 0) log_event(EVENT_LOG_CONVERTED, "directory=%s", log_quote(d->path));
-    }
-    if (is_there && rc == 0) remove_folder(old);
-    free(old);
     free(aside);
-    return rc;
+}
+
+static bool has_entry(const struct directory *d, const char *name)
+{
+    char *path = path_join(d->path, name);
+    bool exists = access(path, F_OK) == 0;
+    free(path);
+    return exists;
+}
+
+/* Rejects the obsolete layout, which had libraft's own files in `log`. Call this before creating the lock file. */
+static int check_layout(const struct directory *d, struct text_builder *why)
+{
+    if (!has_entry(d, "node") || !has_entry(d, "log") || has_entry(d, "raft")) return 0;
+    text_append_format(why, "data directory %s was written by an older perun (unsupported disk layout). %s", d->path,
+                       REPLOG_OBSOLETE_ADVICE);
+    return ERR_OBSOLETE;
 }
 
 static int make_ephemeral(struct directory *d, struct text_builder *why)
@@ -334,9 +292,10 @@ int directory_open(struct directory *d, const char *path, uint32_t id, struct te
     mem_replace(&d->path, path);
     int rc = path == NULL ? make_ephemeral(d, why) : make_directory(path, why);
     if (rc == 0) d->log_path = path_join(d->path, "raft");
+    if (rc == 0) rc = check_layout(d, why);
     if (rc == 0) rc = lock(d, why);
     if (rc == 0) rc = claim(d, id, why);
-    if (rc == 0) rc = take_over_old_log(d, why);
+    if (rc == 0) remove_unfinished_recovery(d);
     if (rc == 0) rc = check_log(d, why);
     if (rc != 0) directory_close(d);
     return rc;
@@ -366,6 +325,7 @@ int replog_recover(const char *path, const char *address, uint64_t *index, uint6
     char *aside = path_join(path, "raft.new");
     int rc = read_marker(&d, why);
     if (rc == ERR_NOT_FOUND) text_append_format(why, "%s is not the data directory of a coordinator", path);
+    if (rc == 0) rc = check_layout(&d, why);
     if (rc == 0) rc = lock(&d, why);
     if (rc == 0 && address != NULL) rc = put_away(&d, aside, why);
     if (rc == 0) rc = recover_log(d.log_path, address == NULL ? NULL : aside, new_node(transport_number(d.node)), address, &last, damage, why);
@@ -390,6 +350,31 @@ int replog_begin(const char *path, uint32_t id, struct bytes state, uint64_t ind
     if (rc == 0) rc = directory_mark_used(&d, why);
     directory_close(&d);
     return rc;
+}
+
+static void visit_and_free(struct log_loaded *log, replog_visit_fn visit, void *arg)
+{
+    const struct raft_snapshot *snapshot = log->snapshot;
+    if (snapshot != NULL) visit(arg, true, bytes_of(snapshot->bufs[0].base, snapshot->bufs[0].len));
+    for (size_t i = 0; i < log->entries_count; i++) {
+        const struct raft_entry *entry = &log->entries[i];
+        struct bytes command;
+        bool is_replayed = entry->type == RAFT_COMMAND && (snapshot == NULL || log->start_index + i > snapshot->index);
+        if (is_replayed && machine_glue_decode(&entry->buf, &command) == 0) visit(arg, false, command);
+        raft_free(entry->buf.base);
+    }
+    raft_free(log->entries);
+    snapshot_files_free(log->snapshot);
+}
+
+void replog_inspect(const char *path, replog_visit_fn visit, void *arg)
+{
+    OWNED(text_builder) ignored = { 0 };
+    struct log_loaded log = { 0 };
+    struct log_position last;
+    char *log_path = path_join(path, "raft");
+    if (read_own(log_path, &log, &last, &ignored, &ignored) == 0) visit_and_free(&log, visit, arg);
+    free(log_path);
 }
 
 uint32_t replog_stored_id(const char *path)

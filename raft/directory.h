@@ -22,7 +22,8 @@ struct directory {                       /* zeroed is closed */
 };
 
 /* Opens `path` (NULL: a new one in memory, gone after close) for node `id`. ERR_BUSY: another process has it. ERR_CONFLICT: it
- * belongs to another node or is not ours. ERR_CORRUPT: its marker or its log is damaged. ERR_IO. Appends a sentence to *why. */
+ * belongs to another node or is not ours. ERR_CORRUPT: its marker or its log is damaged. ERR_IO.
+ * ERR_OBSOLETE: it has an older layout and was not modified. Appends a sentence to *why. */
 MUST_CHECK int directory_open(struct directory *directory, const char *path, uint32_t id, struct text_builder *why);
 /* The log is bootstrapped: from now on an empty log is a loss, not a beginning. ERR_IO. */
 MUST_CHECK int directory_mark_used(struct directory *directory, struct text_builder *why);

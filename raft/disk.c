@@ -121,9 +121,59 @@ int disk_open(struct disk *out, const char *directory, struct text_builder *why)
     return 0;
 }
 
+static int open_read_only(void *self, const char *name, bool is_new)
+{
+    if (is_new) return -EROFS;
+    int file = openat(folder_of(self), name, O_RDONLY | O_CLOEXEC);
+    return file < 0 ? -errno : file;
+}
+
+static int skip_write(void *self, int file, const void *data, size_t length, uint64_t offset)
+{
+    (void)self, (void)file, (void)data, (void)length, (void)offset;
+    return 0;
+}
+
+static int skip_cut(void *self, int file, uint64_t length)
+{
+    (void)self, (void)file, (void)length;
+    return 0;
+}
+
+static int skip_sync(void *self, int file)
+{
+    (void)self, (void)file;
+    return 0;
+}
+
+static int skip_rename(void *self, const char *from, const char *to)
+{
+    (void)self, (void)from, (void)to;
+    return 0;
+}
+
+static int skip_remove(void *self, const char *name)
+{
+    (void)self, (void)name;
+    return 0;
+}
+
+int disk_open_read_only(struct disk *out, const char *directory, struct text_builder *why)
+{
+    int rc = disk_open(out, directory, why);
+    if (rc != 0) return rc;
+    out->open = open_read_only;
+    out->write = skip_write;
+    out->cut = skip_cut;
+    out->sync = skip_sync;
+    out->rename = skip_rename;
+    out->remove = skip_remove;
+    return 0;
+}
+
 void disk_close(struct disk *disk)
 {
-    if (disk->open == posix_open) (void)close(folder_of(disk->self));
+    if (disk->read == posix_read) (void)close(folder_of(disk->self));
     *disk = (struct disk){ 0 };
 }
 

@@ -29,6 +29,9 @@ struct disk {
 
 /* The real one. ERR_IO with a sentence. */
 MUST_CHECK int disk_open(struct disk *out, const char *directory, struct text_builder *why);
+/* Like disk_open, but changes are discarded and reported as successful. Loading a log normally trims and repairs its
+ * files. Loading it through this disk leaves them unchanged. */
+MUST_CHECK int disk_open_read_only(struct disk *out, const char *directory, struct text_builder *why);
 void disk_close(struct disk *disk);
 
 /* "cannot WHAT NAME: No space left on device"; returns ERR_IO. */

@@ -1,5 +1,5 @@
 /* raft_fsm of libraft <-> replog_machine. libraft 0.15.0 does not tell the index of what it applies: it is one above last_applied. An entry
- * is the length of the command (8 bytes, little endian), the command, and zeros up to a multiple of 8, which libraft's own disk format needed. */
+ * is the length of the command (8 bytes, little endian), the command, and zeros up to a multiple of 8. */
 #pragma once
 
 #include <raft.h>
@@ -21,5 +21,7 @@ struct machine_glue {
 void machine_glue_init(struct machine_glue *glue, const struct raft *raft, const struct replog_machine *machine, const struct replog_observer *observer);
 /* An entry for raft_apply; out->base is of raft_malloc. */
 void machine_glue_encode(struct bytes command, struct raft_buffer *out);
+/* Extracts the command, which points into the entry. ERR_CORRUPT. */
+MUST_CHECK int machine_glue_decode(const struct raft_buffer *entry, struct bytes *command);
 /* The machine's own result out of the pointer that raft_apply_cb gets. */
 int machine_glue_result(void *result);

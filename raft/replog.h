@@ -109,12 +109,18 @@ void replog_transfer(struct replog *log, uint32_t to_id, uint32_t timeout_ms, re
 
 /* When most members of a group are gone for good: makes the node whose data directory this is a group of its own, with the entries that it has,
  * up to *index of *term. `address` is that of its Raft port; NULL: only looks. *damage gets a sentence if it has lost what it had acknowledged.
- * The others must come back empty. ERR_BUSY, ERR_NOT_FOUND, ERR_CORRUPT, ERR_IO. */
+ * The others must come back empty. ERR_BUSY, ERR_NOT_FOUND, ERR_OBSOLETE, ERR_CORRUPT, ERR_IO. */
 MUST_CHECK int replog_recover(const char *directory, const char *address, uint64_t *index, uint64_t *term, struct text_builder *damage,
                               struct text_builder *why);
 /* Makes `directory`, which must be empty or missing, that of node `id`: alone in its group, with `state` (of machine.snapshot) as that after entry
  * `index`. ERR_CONFLICT: somebody has it; ERR_BUSY, ERR_IO. */
 MUST_CHECK int replog_begin(const char *directory, uint32_t id, struct bytes state, uint64_t index, struct text_builder *why);
+/* Visits the newest snapshot in `directory`, then each command after it, without modifying or locking the directory.
+ * `data` is borrowed for the call. If the log is missing or unreadable, nothing is visited; replog_open reports why. */
+typedef void (*replog_visit_fn)(void *arg, bool is_snapshot, struct bytes data);
+void replog_inspect(const char *directory, replog_visit_fn visit, void *arg);
+/* The end of every error message about an obsolete data directory. */
+#define REPLOG_OBSOLETE_ADVICE "It was not modified. Use the version that wrote it, or start with an empty --data-dir"
 /* The number of the node whose data directory this is; 0: it is new, or not one. */
 uint32_t replog_stored_id(const char *directory);
 

@@ -148,8 +148,7 @@ def suite_jobs(suite, build):
         case "hostile":
             return pytest_jobs(suite, build, TESTS.glob("api/hostile_*_test.py"))
         case "process":
-            return [cpu_job("build of the previous release", [PYTHON, TESTS / "harness/former.py"]),
-                    *pytest_jobs(suite, build, TESTS.glob("process/*_test.py"))]
+            return pytest_jobs(suite, build, TESTS.glob("process/*_test.py"))
         case "drills":
             return [Job(suite, build, {suite: [TESTS / "drills/run", "quick"]}, ["perun", "bench_load"])]
         case "demo":

@@ -85,7 +85,7 @@ export async function follow(place, path, on, signal) {
         if (again > 0) again--; else { on.fact(data); place.taken++; }
         if (hasId) Object.assign(place, { since: data.index, taken: 0 });
       }
-    } catch (e) { if (e instanceof Refused) elsewhere(); }  // one of an older version has no counters
+    } catch (e) { if (e instanceof Refused) elsewhere(); }
     if (signal.aborted) return;
     await on.broken();
     await new Promise(r => setTimeout(r, 500));

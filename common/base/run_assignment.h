@@ -31,7 +31,7 @@ struct run_origin {                      /* what the assigned epoch goes on from
 struct run_standby {                     /* another worker that follows this one: it has all that the pipeline remembers, and runs it if this one dies */
     uint64_t epoch;                      /* at which it would; 0: there is none */
     const char *url;                     /* where it takes what comes in; has the ticket for that */
-    bool may_fence;                      /* the coordinators know what to do when it says RUN_STALE */
+    bool may_fence;                      /* the primary may fence this standby at the broker */
 };
 
 #define RUN_CUT_TOPICS "$perun/cut/"

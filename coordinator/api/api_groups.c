@@ -153,11 +153,7 @@ struct spec *api_read_spec(struct request *req, const char *path_name)
     if (rc == 0) rc = spec_parse(&spec, req->body, path_name, &why);
     if (rc == ERR_TYPE) request_fail(req, 400, "invalid_request", "%s", text_builder_cstr(&why));
     else if (rc != 0) request_fail(req, 422, "invalid_spec", "%s", text_builder_cstr(&why));
-    if (rc != 0) return NULL;
-    if (!spec_names_disk(spec) || backend_control(req->backend)->format >= CONTROL_FORMAT_DISK) return spec;
-    request_fail(req, 409, "older_members", "Not all coordinators know state.disk yet: update them");
-    spec_free(spec);
-    return NULL;
+    return rc == 0 ? spec : NULL;
 }
 
 void api_restore_secrets(struct spec *spec, const struct group *group)

@@ -297,10 +297,6 @@ void api_member_add(struct request *req)
                      LIMIT_RAFT_NODES_MAX);
         return;
     }
-    if (is_spare && backend_control(req->backend)->format < CONTROL_FORMAT_SPARES) {
-        request_fail(req, 409, "older_members", "Not all coordinators know spares yet: update them");
-        return;
-    }
     if (peer_url_parse(arena_text(&req->arena, address).data, &url, &usual, &why) != 0) {
         request_fail(req, 400, "invalid_request", "address %s", why);
         return;

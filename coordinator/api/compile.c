@@ -203,10 +203,10 @@ static bool can_stop_at_marker(const struct program *old, const struct program *
 }
 
 /* With another number of replicas, what is remembered by the partition key goes along with its values. */
-static bool is_shared_anew(const struct control *control, const struct group *group, const struct spec_pipeline *before, const struct spec_pipeline *next)
+static bool is_shared_anew(const struct group *group, const struct spec_pipeline *before, const struct spec_pipeline *next)
 {
     const struct instance *first = inject_instance(group, (uint32_t)(before - group->spec->pipelines.items), 0);
-    return first != NULL && cut_can_lead_to(control, first, next);
+    return first != NULL && cut_can_lead_to(first, next);
 }
 
 static void put_loss(struct json_writer *w, const struct program_stream *stream, const char *pipeline)
@@ -228,7 +228,7 @@ static bool put_forgotten(struct json_writer *w, const struct control *control, 
     struct program *old = NULL;
     if (before == NULL || !has_state(group, (uint32_t)(before - group->spec->pipelines.items))) return false;
     if (vpl_compile(&old, text_of(before->source), options, &ignored) != 0) return true;
-    bool forgets = false, is_cut = is_shared_anew(control, group, before, pipeline) && can_stop_at_marker(old, program);
+    bool forgets = false, is_cut = is_shared_anew(group, before, pipeline) && can_stop_at_marker(old, program);
     for (uint32_t i = 0; i < old->streams_count; i++) {
         const struct program_stream *former = &old->streams[i], *stream = program_stream_find(program, former->name);
         bool stays = is_shared_alike(before, pipeline) || (is_cut && program_is_keyed_by(old, former, pipeline->partition_key));

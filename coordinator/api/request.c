@@ -686,7 +686,7 @@ void request_start(struct request *req)
     unsigned flags = req->handler->flags;
     bool has_level = is_read(req) && (flags & ROUTE_LOCAL) == 0 && http_request_query(req->received, "consistency", &consistency);
     if ((flags & ROUTE_WRITE) != 0 && !api_query_bool(req, "dry_run", &req->is_dry_run)) return;
-    if (req->is_dry_run) flags &= ~(unsigned)ROUTE_WRITE;          /* never sent on: a leader of an older version might take it for the real thing */
+    if (req->is_dry_run) flags &= ~(unsigned)ROUTE_WRITE;          /* a dry run does not need the leader */
     if (has_level && !text_is(consistency, "strong")) request_fail(req, 400, "invalid_parameter", "consistency can only be \"strong\"");
     else if (has_level || (flags & (ROUTE_WRITE | ROUTE_STRONG)) != 0) request_to_leader(req);
     else if ((flags & ROUTE_LOCAL) != 0) handle_read(req);

@@ -14,14 +14,10 @@ void trace_view_end(struct json_writer *w)
     text_append_cstr(w->out, "\n\n");
 }
 
-/* FATES: it cannot be told. Workers of earlier versions use the names of the counters. */
-static enum fate fate_of(const struct json *object, const char *otherwise)
+/* FATES: it cannot be told. */
+static enum fate fate_of(const struct json *object)
 {
-    static const char *const former[FATES] = { "passed", "filtered", "unrouted", "held", "rejected", "failed" };
-    const char *name = json_text_or(object, "fate", otherwise);
-    enum fate fate = 0;
-    while (fate < FATES && strcmp(name, fate_names[fate]) != 0 && strcmp(name, former[fate]) != 0) fate++;
-    return fate;
+    return fate_find(text_of(json_text_or(object, "fate", "")));
 }
 
 static void put_fate(struct json_writer *w, enum fate fate, uint64_t line)
@@ -35,21 +31,18 @@ static void put_fate(struct json_writer *w, enum fate fate, uint64_t line)
 /* What is said of an input that has no reasons. Its `text` may have values, its `rule` has none. */
 static const char *cause_of(const struct trace_view *view, const struct json *input)
 {
-    return view->filter.has_payloads ? json_text_or(input, "text", json_text_or(input, "why", "")) : json_text_or(input, "rule", "");
+    return json_text_or(input, view->filter.has_payloads ? "text" : "rule", "");
 }
 
-/* Workers of earlier versions have no `text`, but what it is made of. Without payloads it has no values. */
+/* Appends the explanation of an input. If payloads are hidden, it lists only the rules, which contain no values. */
 static void append_text(const struct trace_view *view, const struct json *input, struct text_builder *out)
 {
-    bool is_out = fate_of(input, "") == FATE_OUT;
-    if (is_out && !view->filter.has_payloads) return;       /* topics of outputs may be made of values */
+    if (fate_of(input) == FATE_OUT && !view->filter.has_payloads) return;       /* output topics may contain values */
     text_append_cstr(out, cause_of(view, input));
-    if (out->length > 0 && view->filter.has_payloads) return;
-    for (const struct json *part = json_first(json_get(input, is_out ? "outputs" : "reasons")); part != NULL; part = json_next(part)) {
-        struct text topic;
-        if (out->length > 0) text_append_cstr(out, is_out ? ", " : "; ");
-        if (json_as_text(part, &topic) == 0) text_append(out, topic);
-        else text_append_cstr(out, json_text_or(part, view->filter.has_payloads ? "text" : "rule", ""));
+    if (view->filter.has_payloads) return;
+    for (const struct json *part = json_first(json_get(input, "reasons")); part != NULL; part = json_next(part)) {
+        if (out->length > 0) text_append_cstr(out, "; ");
+        text_append_cstr(out, json_text_or(part, "rule", ""));
     }
 }
 
@@ -57,14 +50,14 @@ static void put_input(struct trace_view *view, const struct json *input)
 {
     OWNED(text_builder) text = { 0 };
     const struct json *reasons = json_get(input, "reasons");
-    enum fate fate = fate_of(input, "");
+    enum fate fate = fate_of(input);
     struct json_writer w = trace_view_begin(view, "input");
     append_text(view, input, &text);
     json_field_value(&w, "at", json_get(input, "at"));
     json_field_value(&w, "topic", json_get(input, "topic"));
     json_field_value(&w, "payload", view->filter.has_payloads ? json_get(input, "payload") : NULL);
     json_field_bool(&w, "truncated", view->filter.has_payloads && json_bool_or(input, "truncated", false));
-    put_fate(&w, fate, fate == FATE_OUT ? 0 : json_u64_or(input, "operator", json_u64_or(json_first(reasons), "line", 0)));
+    put_fate(&w, fate, json_u64_or(input, "operator", 0));
     json_field_text(&w, "text", text_builder_view(&text));
     if (view->filter.has_payloads) {
         json_field_value(&w, "outputs", json_get(input, "outputs"));
@@ -79,7 +72,7 @@ static void put_input(struct trace_view *view, const struct json *input)
 static bool is_shown(const struct trace_view *view, const struct json *input)
 {
     bool is_there = view->filter.line == 0;
-    enum fate fate = fate_of(input, "");
+    enum fate fate = fate_of(input);
     for (const struct json *reason = json_first(json_get(input, "reasons")); reason != NULL; reason = json_next(reason))
         is_there |= json_u64_or(reason, "line", 0) == view->filter.line;
     return view->shown_in_second < view->filter.rate && (fate == FATES || (is_there && (view->filter.fates >> fate & 1) != 0));
@@ -98,11 +91,11 @@ static void count_rule(struct trace_view *view, enum fate fate, const char *text
 static void count_reasons(struct trace_view *view, const struct json *input)
 {
     const struct json *reasons = json_get(input, "reasons");
-    enum fate fate = fate_of(input, "");
+    enum fate fate = fate_of(input);
     if (json_count(reasons) == 0 && fate != FATE_OUT) count_rule(view, fate, cause_of(view, input), NULL);
     else if (fate == FATE_FAILED) count_rule(view, fate, json_text_or(input, "rule", ""), NULL);
     for (const struct json *reason = json_first(reasons); reason != NULL; reason = json_next(reason))
-        count_rule(view, fate_of(reason, fate == FATE_HELD ? "held" : "no"), json_text_or(reason, "rule", ""), reason);
+        count_rule(view, fate_of(reason), json_text_or(reason, "rule", ""), reason);
 }
 
 static void put_rule(struct json_writer *w, const struct fate_reason *rule)
@@ -150,9 +143,8 @@ void trace_view_sum(struct trace_view *view, uint64_t now_ms)
 /* ---- an answer ---- */
 static void read_counts(const struct json *answer, uint64_t out[FATES])
 {
-    static const char *const former[FATES] = { "events_passed", "events_filtered", "", "", "events_rejected", "events_failed" };
     const struct json *fates = json_get(answer, "fates");
-    for (size_t i = 0; i < FATES; i++) out[i] = fates == NULL ? json_u64_or(answer, former[i], 0) : json_u64_or(fates, fate_names[i], 0);
+    for (size_t i = 0; i < FATES; i++) out[i] = json_u64_or(fates, fate_names[i], 0);
 }
 
 void trace_view_count_from(struct trace_view *view, const struct json *answer)

@@ -9,9 +9,9 @@
 
 _Static_assert(LIMIT_RAFT_NODES_MAX == 16, "numbers of members are part of the format: another range needs a new CONTROL_FORMAT");
 
-bool change_is_full(const struct change *change, size_t count, uint32_t count_max, uint32_t before_max)
+bool is_at_limit(size_t count, uint32_t count_max)
 {
-    return count >= (count_max != 0 && change->c->format >= CONTROL_FORMAT_LIMITS ? count_max : before_max);
+    return count_max != 0 && count >= count_max;
 }
 
 static int apply_cluster_created(struct change *change, const struct command_cluster_created *cmd)
@@ -94,10 +94,8 @@ static int apply_format_raised(struct change *change, const struct command_forma
 {
     if (cmd->format > CONTROL_FORMAT) return ERR_UNSUPPORTED;
     if (cmd->format <= change->c->format) return ERR_STALE;
-    bool kept_former = control_keeps_former(change->c);
+    if (control_format_is_obsolete(cmd->format)) return ERR_OBSOLETE;
     change->c->format = cmd->format;
-    MAP_EACH(entry, &change->c->instances)
-        if (!kept_former) instance_know_running(change, entry->value);
     return 0;
 }
 

@@ -79,8 +79,8 @@ int apply_connector_put(struct change *change, const struct command_connector_pu
 {
     if (!is_well_formed(cmd)) return ERR_INVALID;
     struct connector *connector = control_connector(change->c, cmd->name);
-    if (connector == NULL && cmd->may_exist && change->c->format >= CONTROL_FORMAT_PUT) return ERR_NOT_FOUND;
-    if (connector == NULL && change_is_full(change, change->c->connectors.count, cmd->connectors_max, 1000)) return ERR_FULL;
+    if (connector == NULL && cmd->may_exist) return ERR_NOT_FOUND;
+    if (connector == NULL && is_at_limit(change->c->connectors.count, cmd->connectors_max)) return ERR_FULL;
     struct connector_spec spec;
     copy_spec(&spec, cmd);
     if (connector == NULL) {

@@ -66,7 +66,7 @@ static int check_identity(struct put *put)
     const struct command_group_put *cmd = put->cmd;
     if (cmd->version == 1) {
         if (control_group(c, put->spec->name) != NULL || control_group(c, cmd->id) != NULL) return ERR_EXISTS;
-        return change_is_full(put->change, c->groups.count, cmd->groups_max, 10000) ? ERR_FULL : 0;
+        return is_at_limit(c->groups.count, cmd->groups_max) ? ERR_FULL : 0;
     }
     put->group = map_get_cstr(&c->groups, cmd->id);
     if (put->group == NULL) return ERR_NOT_FOUND;

@@ -24,13 +24,13 @@ static bool has_successor(const struct instance *instance)
 }
 
 /* The plan is older than the death of the current worker: the standby is about to run it. A new epoch, even there, would begin without what it knows. */
-static bool has_been_taken_over(const struct control *c, const struct instance *instance, enum move_reason reason)
+static bool has_been_taken_over(const struct instance *instance, enum move_reason reason)
 {
     bool is_from_before = reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE || reason == MOVE_FAILOVER;
-    bool has_not_tried = c->format >= CONTROL_FORMAT_WAITING && instance->target.waiting.error == NULL;      /* so the connector failed the dead one */
+    bool has_not_tried = instance->target.waiting.error == NULL;      /* so the connector failed the dead one */
     is_from_before |= reason == MOVE_CONNECTOR_FAILURE && has_not_tried;
     bool is_arriving = instance->target.worker != NULL && instance_is_gone(instance) && instance->ran_epoch == instance->target.epoch;
-    return c->format >= CONTROL_FORMAT_GUARD && is_from_before && is_arriving && !worker_is_lost(instance->target.worker);
+    return is_from_before && is_arriving && !worker_is_lost(instance->target.worker);
 }
 
 /* A standby in sync goes before whom the plan named: it may have got there since. */
@@ -39,7 +39,7 @@ static bool move_apply(struct change *change, struct instance *instance, const s
     struct worker *target = control_worker(change->c, move->worker_id);
     if (move->reason == MOVE_STANDBY) return standby_begin(change, instance, target);
     if (move->reason == MOVE_FAILOVER && has_successor(instance)) return false;
-    if (has_been_taken_over(change->c, instance, move->reason)) return false;
+    if (has_been_taken_over(instance, move->reason)) return false;
     if (move->reason == MOVE_FAILOVER && standby_take_over(change, instance, move->migration_id)) return true;
     if (standby_switch(change, instance, target, move->reason, move->migration_id)) return true;
     if (!target_fits(instance, target) || is_pointless(instance, target)) return false;
@@ -101,7 +101,7 @@ static void now_running(struct change *change, struct instance *instance)
     instance->failures = 0;
     instance->retry_at_ms = 0;
     mem_replace(&instance->told, NULL);
-    instance_set_running(change, instance, true);
+    instance->current.is_running = true;
     instance_set_status(change, instance, INSTANCE_RUNNING, NULL);
     has_subscribed(change, instance);
 }
@@ -160,9 +160,9 @@ static void target_reported(struct change *change, struct instance *instance, co
 
 static void current_waits(struct change *change, struct instance *instance, const struct command_report *report)
 {
-    bool has_ended = instance->current.is_running && !report->is_former_running && control_keeps_former(change->c);
+    bool has_ended = instance->current.is_running && !report->is_former_running;
     if (has_ended) waiting_end(&instance->current.waiting);    /* from now on nothing goes on meanwhile */
-    instance_set_running(change, instance, report->is_former_running);
+    instance->current.is_running = report->is_former_running;
     waiting_begin(change, instance, &instance->current.waiting, report);
 }
 
@@ -192,20 +192,18 @@ static void source_reported(struct change *change, struct instance *instance, co
 {
     bool is_trial = migration_is_trial(instance->migration) && instance->handover == HANDOVER_PREPARING;
     if (report->state == RUN_RUNNING) {
-        instance_set_running(change, instance, true);
-        if (instance->current.program != NULL && control_keeps_former(change->c)) source_has_subscribed(instance);
+        instance->current.is_running = true;
+        if (instance->current.program != NULL) source_has_subscribed(instance);
     }
     if (report->state == RUN_RUNNING && is_trial) {
         instance_give_up(change, instance, "it reaches the connector again where it is", false);
         if (instance->current.epoch == report->epoch && instance->current.program == NULL) owner_reported(change, instance, report);
     } else if (report->state == RUN_RUNNING) {
-        instance->current.is_running = true;
         waiting_end(&instance->current.waiting);
         if (instance->current.program == NULL) has_subscribed(change, instance);
     } else if (report->state == RUN_STARTING) {
         current_waits(change, instance, report);
-        instance->current.is_running = report->is_former_running;
-    } else if (report->state == RUN_STOPPED && handover_is_told_to_stop(instance) && instance_has_heir(change, instance)) {
+    } else if (report->state == RUN_STOPPED && handover_is_told_to_stop(instance) && instance_has_heir(instance)) {
         handover_step(change, instance, HANDOVER_SOURCE_GONE);
     } else if (instance->target.worker != NULL) {
         instance_lose_source(change, instance, report_text(report));
@@ -244,9 +242,9 @@ static void state_reported(struct change *change, struct instance *instance, con
         history_add_instance(change, HISTORY_STATE_LOST, instance, report->state_lost);
     }
     if ((!report->has_state && report->state != RUN_RUNNING) || report->epoch < instance->ran_epoch) return;
-    bool has_standbys = change->c->format >= CONTROL_FORMAT_STANDBY, is_new_epoch = report->epoch > instance->ran_epoch && has_standbys;
+    bool is_new_epoch = report->epoch > instance->ran_epoch;
     instance->has_state = report->has_state || (instance->has_state && !is_new_epoch);
-    instance->can_remember = report->can_remember && has_standbys;
+    instance->can_remember = report->can_remember;
     standby_look(change->c, instance);
     instance->ran_epoch = report->epoch;
     instance_forget_heirs(instance, report->epoch);

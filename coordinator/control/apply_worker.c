@@ -36,9 +36,8 @@ static void tell(struct change *change, enum history_kind kind, const struct wor
     json_field_cstr(&w, "status", worker_status_name(worker->status));
     json_field_u64(&w, "incarnation", worker->incarnation);
     json_field_u64(&w, "coordinator", worker->coordinator);
-    bool has_figures = change->c->format >= CONTROL_FORMAT_LOSS;
-    if (has_figures && kind == HISTORY_WORKER_LOST) json_field_u64(&w, "silent_ms", change->cmd->worker_lost.silent_ms);
-    if (has_figures && kind == HISTORY_WORKER_UNHEALTHY) history_put_failover(&w, change->c, worker);
+    if (kind == HISTORY_WORKER_LOST) json_field_u64(&w, "silent_ms", change->cmd->worker_lost.silent_ms);
+    if (kind == HISTORY_WORKER_UNHEALTHY) history_put_failover(&w, change->c, worker);
     json_end_object(&w);
     history_add(change, kind, SUBJECT_WORKER, worker->id, why, text_builder_cstr(&detail));
     text_builder_free(&detail);
@@ -143,7 +142,7 @@ static int check_join(const struct change *change, const struct worker *worker, 
     if (cmd->id == NULL || cmd->session == 0) return ERR_INVALID;
     const struct removed_worker *removed = control_removed_worker(change->c, cmd->id);
     if (removed != NULL && incarnation <= removed->incarnation) return ERR_REFUSED;
-    if (worker == NULL) return change_is_full(change, change->c->workers.count, cmd->workers_max, 1000) ? ERR_FULL : 0;
+    if (worker == NULL) return is_at_limit(change->c->workers.count, cmd->workers_max) ? ERR_FULL : 0;
     if (incarnation < worker->incarnation) return ERR_STALE;
     return incarnation == worker->incarnation && cmd->session == worker->superseded_session ? ERR_STALE : 0;
 }
@@ -171,15 +170,15 @@ static void restart_instances(struct change *change, struct worker *worker)
 {
     LIST_EACH(node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
-        const struct label_list *selector = &instance_spec_elsewhere(change->c, instance)->worker_selector;
+        const struct label_list *selector = &instance_spec_elsewhere(instance)->worker_selector;
         const struct worker *keeper = instance_keeper(change->c, instance);
         /* Its own disk has all that it ever did. Its standby may lack the end of that: without coordinators it may have gone on alone. */
-        bool has_heir = instance_has_heir(change, instance) && !moved_with_nothing(change, instance, worker);
+        bool has_heir = instance_has_heir(instance) && !moved_with_nothing(change, instance, worker);
         bool has_next = (instance->standby.is_in_sync && keeper != worker) || has_heir;
         bool awaits_another = !has_next && keeper != NULL && keeper != worker && worker_is_lost(keeper);         /* which has run it since */
         if (!has_next && !awaits_another && may_restart_on(worker, instance, keeper) && labels_match(&worker->labels, selector)) {
             rollout_put_off(change, instance);
-            instance_set_running(change, instance, false);
+            instance->current.is_running = false;
             instance_assign(change, instance, worker, MOVE_RETRY, NULL);
             continue;
         }

@@ -43,10 +43,10 @@ bool cut_is_pending(const struct instance *instance)
     return first != NULL && (first->cut.phase == RUN_CUT_AHEAD || first->cut.phase == RUN_CUT_NOW);
 }
 
-bool cut_can_lead_to(const struct control *c, const struct instance *first, const struct spec_pipeline *next)
+bool cut_can_lead_to(const struct instance *first, const struct spec_pipeline *next)
 {
     const struct spec_pipeline *now = instance_spec(first);
-    if (c->format < CONTROL_FORMAT_CUT || now->partition_key == NULL || next->partition_key == NULL) return false;
+    if (now->partition_key == NULL || next->partition_key == NULL) return false;
     if (strcmp(now->partition_key, next->partition_key) != 0) return false;
     if (first->cut.phase == RUN_CUT_AHEAD) return true;
     for (uint32_t i = 0; i < now->replicas; i++) {
@@ -77,7 +77,7 @@ void cut_plan(struct change *change, struct group *group)
         const struct spec_pipeline *next = &group->spec->pipelines.items[first->pipeline];
         uint32_t now = instance_spec(first)->replicas;
         if (first->cut.phase != RUN_CUT_AHEAD && now != next->replicas) {
-            bool is_cut = cut_can_lead_to(change->c, first, next);
+            bool is_cut = cut_can_lead_to(first, next);
             first->cut = is_cut ? (struct cut_record){ .phase = RUN_CUT_AHEAD, .id = change->index, .from = now, .to = now } : (struct cut_record){ 0 };
         }
         if (first->cut.phase == RUN_CUT_AHEAD) renew_from(change, first, next->replicas);          /* those that leave have no turn in the rollout */

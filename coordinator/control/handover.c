@@ -22,7 +22,7 @@ void handover_step(struct change *change, struct instance *instance, enum handov
     instance->handover = phase;
     instance->handover_at_ms = phase == HANDOVER_NONE || phase == HANDOVER_GONE ? 0 : change->cmd->at_ms;
     if (phase == HANDOVER_RELEASED && instance->target_follows)
-        standby_has_taken_over(change, instance, instance->target.worker, instance->target.epoch);
+        standby_has_taken_over(instance, instance->target.worker, instance->target.epoch);
     if (event >= HANDOVER_GIVEN_UP) return;                /* what follows tells the workers */
     if (instance->current.worker != NULL) instance->current.worker->desired_index = change->index;
     if (instance->target.worker != NULL) instance->target.worker->desired_index = change->index;

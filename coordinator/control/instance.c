@@ -161,7 +161,7 @@ void instance_end_move(struct change *change, struct instance *instance, const c
 static void assign_directly(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch)
 {
     bool goes_on = instance->current.is_running && instance->current.worker == target && !instance_is_gone(instance);
-    instance_set_running(change, instance, goes_on);           /* until its worker can replace what it runs */
+    instance->current.is_running = goes_on;           /* until its worker can replace what it runs */
     instance_end_move(change, instance, "replaced by a new assignment");
     instance->current.epoch = epoch;
     instance->current.seq = 0;
@@ -173,26 +173,9 @@ static void assign_directly(struct change *change, struct instance *instance, st
     if (instance->failures == 0) history_add_instance(change, HISTORY_PLACEMENT_ASSIGNED, instance, "");
 }
 
-void instance_set_running(struct change *change, struct instance *instance, bool is_running)
-{
-    if (control_keeps_former(change->c)) instance->current.is_running = is_running;
-}
-
-void instance_note_source(struct change *change, struct instance *instance)
-{
-    if (!control_keeps_former(change->c) && instance->target.worker == NULL) instance->current.is_running = instance->status == INSTANCE_RUNNING;
-}
-
-void instance_know_running(struct change *change, struct instance *instance)
-{
-    bool is_noted = instance->target.worker != NULL || instance_awaits_target(instance);
-    if (!is_noted) instance_set_running(change, instance, instance->status == INSTANCE_RUNNING);
-}
-
 static void start_move(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch, enum move_reason reason,
                        const char *migration_id)
 {
-    if (instance->current.program == NULL) instance_note_source(change, instance);
     if (instance->current.worker == NULL || worker_is_lost(instance->current.worker) || instance->status == INSTANCE_FAILED)
         handover_step(change, instance, HANDOVER_SOURCE_GONE);
     if (reason == MOVE_CONNECTOR_FAILURE && instance->target.worker != NULL)
@@ -233,7 +216,7 @@ static uint64_t next_epoch(struct change *change, struct instance *instance)
 void instance_assign(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason,
                      const char *migration_id)
 {
-    uint64_t epoch = standby_stays(change, instance, target, reason) ? ++instance->last_epoch : next_epoch(change, instance);
+    uint64_t epoch = standby_stays(instance, target, reason) ? ++instance->last_epoch : next_epoch(change, instance);
     add_heir(change->c, instance, target, epoch);
     instance->assigned_at_ms = change->cmd->at_ms;
     if (instance->program == NULL) instance->version = instance->group->version;
@@ -319,20 +302,20 @@ void instance_give_up(struct change *change, struct instance *instance, const ch
         rollout_go_on(change, instance);
         return;
     }
-    instance_set_running(change, instance, instance_former(instance) != NULL);         /* it is to begin with that */
+    instance->current.is_running = instance_former(instance) != NULL;         /* it is to begin with that */
     instance_set_status(change, instance, INSTANCE_FAILED, error);
     history_add_trouble(change, HISTORY_PLACEMENT_FAILED, instance, error);
 }
 
-bool instance_has_heir(const struct change *change, const struct instance *instance)
+bool instance_has_heir(const struct instance *instance)
 {
-    return instance->target.worker != NULL && !(control_keeps_former(change->c) && instance_is_target_tried(instance));
+    return instance->target.worker != NULL && !instance_is_target_tried(instance);
 }
 
 void instance_lose_source(struct change *change, struct instance *instance, const char *why)
 {
     if (standby_take_over(change, instance, NULL)) return;
-    bool has_heir = instance_has_heir(change, instance);
+    bool has_heir = instance_has_heir(instance);
     handover_step(change, instance, HANDOVER_SOURCE_GONE);
     if (!has_heir) instance_give_up(change, instance, why, false);
 }
@@ -341,7 +324,7 @@ void instance_take_over(struct change *change, struct instance *instance, const 
 {
     instance->current.epoch = instance->target.epoch;
     instance->current.seq = instance->target.seq;
-    instance_set_running(change, instance, false);             /* the caller knows whether it does */
+    instance->current.is_running = false;             /* the caller knows whether it does */
     forget_source_program(instance);
     handover_step(change, instance, HANDOVER_OVER);
     migration_end(change, instance, error);
@@ -365,7 +348,7 @@ void instance_unplace(struct change *change, struct instance *instance, enum ins
     handover_step(change, instance, HANDOVER_GIVEN_UP);
     instance_end_move(change, instance, why);
     instance_place(change, instance, NULL);
-    instance_set_running(change, instance, false);
+    instance->current.is_running = false;
     waiting_end(&instance->current.waiting);
     instance_set_status(change, instance, status, NULL);
 }
@@ -378,9 +361,9 @@ static bool runs_as_told(const struct instance *instance)
 }
 
 /* The group returned to what the source of its move has run all the time, or has tried to. */
-static bool may_go_on(const struct control *c, const struct instance *instance)
+static bool may_go_on(const struct instance *instance)
 {
-    bool is_at_it = c->format < CONTROL_FORMAT_RETRY || instance->current.is_running || instance->current.waiting.error != NULL;
+    bool is_at_it = instance->current.is_running || instance->current.waiting.error != NULL;
     return is_at_it && instance->roll == ROLL_NONE && !instance_is_gone(instance) && !handover_is_told_to_stop(instance) && runs_as_told(instance);
 }
 static void go_on(struct change *change, struct instance *instance)
@@ -416,10 +399,10 @@ static void await_target(struct change *change, struct instance *instance)
 }
 
 /* The plan of its update chose the worker that it names. */
-static bool is_drawn_to(const struct control *c, const struct instance *instance, const struct worker *preferred)
+static bool is_drawn_to(const struct instance *instance, const struct worker *preferred)
 {
     const char *affinity = instance_spec(instance)->worker_affinity;
-    return c->format >= CONTROL_FORMAT_AFFINITY && affinity != NULL && strcmp(affinity, preferred->id) == 0;
+    return affinity != NULL && strcmp(affinity, preferred->id) == 0;
 }
 
 void instance_renew(struct change *change, struct instance *instance, struct worker *preferred)
@@ -432,13 +415,13 @@ void instance_renew(struct change *change, struct instance *instance, struct wor
     struct worker *worker = instance->current.worker;
     bool may_stay = worker != NULL && !worker_is_lost(worker) && !instance_is_gone(instance) && fits_its_worker(instance);
     bool may_go = preferred != NULL && worker_takes_work(preferred) && (preferred == worker || worker_has_room(preferred));
-    if (may_go_on(change->c, instance)) {
+    if (may_go_on(instance)) {
         go_on(change, instance);
         return;
     }
     if (instance->target.worker != NULL && worker_takes_work(instance->target.worker) && labels_match(&instance->target.worker->labels, selector))
         instance_assign(change, instance, instance->target.worker, MOVE_DEPLOY, NULL);
-    else if (may_stay && !(may_go && is_drawn_to(change->c, instance, preferred)))
+    else if (may_stay && !(may_go && is_drawn_to(instance, preferred)))
         instance_assign(change, instance, worker, MOVE_DEPLOY, NULL);
     else if (may_go)
         instance_assign(change, instance, preferred, MOVE_DEPLOY, NULL);

@@ -10,9 +10,9 @@ struct change {               /* one apply */
 };
 
 /* ---- apply.c ---- */
-/* Is there no room for one more beside `count`? The limit is the proposer's, and is compared here, so that writes under way cannot exceed it together.
- * `before_max` is what a command without one means, and what older members go by: part of the format. */
-bool change_is_full(const struct change *change, size_t count, uint32_t count_max, uint32_t before_max);
+/* True if `count` has reached the limit that the command carries (0: unlimited). The check runs during apply, so that
+ * concurrent writes cannot exceed the limit together. */
+bool is_at_limit(size_t count, uint32_t count_max);
 
 /* ---- history.c ---- */
 struct history_event *history_append(struct control *c);          /* a slot behind the newest event; it owns nothing */
@@ -45,17 +45,12 @@ void instance_aim(struct change *change, struct instance *instance, struct worke
 void instance_forget_heirs(struct instance *instance, uint64_t until_epoch);
 void instance_assign(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason,
                      const char *migration_id);
-/* Whether its worker runs it (assignment.is_running). Before CONTROL_FORMAT_FORMER that is known only while something is to replace it: the first
- * of these does nothing, the second notes it then, and the third makes it known of all when that format begins. */
-void instance_set_running(struct change *change, struct instance *instance, bool is_running);
-void instance_note_source(struct change *change, struct instance *instance);
-void instance_know_running(struct change *change, struct instance *instance);
 /* The running move is over without success. `counts`: as a failure, with back-off. */
 void instance_give_up(struct change *change, struct instance *instance, const char *error, bool counts);
 /* The target of its move is the one that counts from here on; `error`: of the move, as migration_end. The caller places it there. */
 void instance_take_over(struct change *change, struct instance *instance, const char *error);
 /* Has its move a target that connects when the current worker runs it no more? An update is only tried there before it reaches its brokers. */
-bool instance_has_heir(const struct change *change, const struct instance *instance);
+bool instance_has_heir(const struct instance *instance);
 /* The current worker runs it no more. */
 void instance_lose_source(struct change *change, struct instance *instance, const char *why);
 void instance_end_move(struct change *change, struct instance *instance, const char *why);       /* it has no target any more */
@@ -92,14 +87,14 @@ void standby_make_room(struct change *change, struct worker *worker);
 void standby_was_stale(struct change *change, struct instance *instance);
 /* The assigned worker could not fetch the state. Unplaces the pipeline, so the planner returns it to its keeper. */
 void instance_return_to_keeper(struct change *change, struct instance *instance);
-void standby_has_taken_over(const struct change *change, struct instance *instance, const struct worker *worker, uint64_t epoch);
+void standby_has_taken_over(struct instance *instance, const struct worker *worker, uint64_t epoch);
 /* The current worker runs the instance no more. True: its standby was in sync, and is the target of a failover from here on. */
 bool standby_take_over(struct change *change, struct instance *instance, const char *migration_id);
 /* A planned move to the standby. True: it was in sync, and the current worker is told to stop. So no state travels, and the current
  * worker may die meanwhile. */
 bool standby_switch(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason, const char *migration_id);
 /* A planned move to `target` leaves the standby where it is. */
-bool standby_stays(const struct change *change, const struct instance *instance, const struct worker *target, enum move_reason reason);
+bool standby_stays(const struct instance *instance, const struct worker *target, enum move_reason reason);
 /* The standby, which is in sync, runs the instance from now on. For who knows that nobody else does; all others ask standby_take_over. */
 void standby_step_in(struct change *change, struct instance *instance, const char *migration_id);
 /* An update ends the standby, as any assignment does. Within the same entry it is put back, if what it follows goes on for the time being. */

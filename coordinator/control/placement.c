@@ -304,7 +304,7 @@ const struct worker *placement_stay(const struct placement *p, const struct spec
     if (existing == NULL) return NULL;
     const struct control *c = p->control;
     const char *before = instance_spec(existing)->worker_affinity, *now = pipeline->worker_affinity;
-    bool is_new = c->format >= CONTROL_FORMAT_AFFINITY && now != NULL && (before == NULL || strcmp(before, now) != 0);
+    bool is_new = now != NULL && (before == NULL || strcmp(before, now) != 0);
     const struct placement_candidate *named = is_new ? placement_find(p, control_worker(c, now)) : NULL;
     bool goes = named != NULL && named->worker != existing->current.worker && placement_obstacle(named, pipeline) == PLACEMENT_FREE;
     return goes ? NULL : existing->current.worker;

@@ -87,7 +87,7 @@ static void add_failover_moves(struct planner *p, struct command *cmd, const str
     LIST_EACH(node, &worker->standbys) {
         const struct instance *instance = container_of(node, struct instance, standby.node);
         bool was_next = instance->standby.is_in_sync && is_told_lost(p, instance->current.worker);
-        bool will_be_awaited = instance_is_on_disk_of(p->in->control, instance, worker) && is_awaited(p, worker);
+        bool will_be_awaited = instance_is_on_disk_of(instance, worker) && is_awaited(p, worker);
         if (was_next && !will_be_awaited) planner_move(p, cmd, instance, NULL, NULL, MOVE_FAILOVER);
     }
     LIST_EACH(node, &worker->incoming) {

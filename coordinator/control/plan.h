@@ -51,5 +51,7 @@ MUST_CHECK int plan_migrate(const struct plan_input *in, const struct instance *
                             enum placement_obstacle *obstacle, struct command **out);
 /* ASSIGNED with as few moves as level the workers; NULL if they are level. */
 struct command *plan_rebalance(const struct plan_input *in);
-/* NULL: the state keeps as much as this version wants, or an older member would not understand the command. */
+/* NULL: the state keeps as much as this version wants. */
 struct command *plan_retention(const struct control *c, uint64_t wall_ms, uint32_t node);
+/* Returns the command that raises the format to the newest that all members support, or NULL if none is needed. */
+struct command *plan_format(const struct control *c, uint64_t wall_ms, uint32_t node);

@@ -116,9 +116,20 @@ struct command *plan_retention(const struct control *c, uint64_t wall_ms, uint32
     bool is_same = true;
 #define KEPT(name, limit, first, least) ours.name = (limit), is_same = is_same && c->retention.name == (limit);
 #include "coordinator/control/retention.def"
-    if (is_same || c->format < CONTROL_FORMAT_LIMITS) return NULL;
+    if (is_same) return NULL;
     struct command *cmd = command_new(COMMAND_RETENTION_SET, wall_ms, node);
     cmd->retention_set = ours;
+    return cmd;
+}
+
+struct command *plan_format(const struct control *c, uint64_t wall_ms, uint32_t node)
+{
+    uint32_t common = CONTROL_FORMAT;
+    for (uint32_t i = 0; i < c->members_count; i++)
+        if (c->members[i].format < common) common = c->members[i].format;
+    if (c->members_count == 0 || common <= c->format || control_format_is_obsolete(common)) return NULL;
+    struct command *cmd = command_new(COMMAND_FORMAT_RAISED, wall_ms, node);
+    cmd->format_raised.format = common;
     return cmd;
 }
 
@@ -133,7 +144,7 @@ int plan_migrate(const struct plan_input *in, const struct instance *instance, c
     if (instance->current.worker == target) return ERR_EXISTS;
     struct placement_candidate candidate = { .worker = target, .load = worker_load(target), .standbys = target->standbys_count,
                                              .is_held_back = worker_is_flapping(target) };
-    *obstacle = placement_obstacle(&candidate, instance_spec_elsewhere(in->control, instance));
+    *obstacle = placement_obstacle(&candidate, instance_spec_elsewhere(instance));
     if (*obstacle != PLACEMENT_FREE) return ERR_REFUSED;
     struct command_list list = { 0 };
     struct planner p = { .in = in, .out = &list };

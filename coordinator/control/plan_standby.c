@@ -32,7 +32,7 @@ static bool has_two_workers(const struct control *c)
 void plan_standbys(struct planner *p)
 {
     const struct control *c = p->in->control;
-    if (list_is_empty(&c->standbys_wanted) || c->format < CONTROL_FORMAT_STANDBY || !has_two_workers(c)) return;
+    if (list_is_empty(&c->standbys_wanted) || !has_two_workers(c)) return;
     planner_placement(p);
     LIST_EACH(node, &c->standbys_wanted) {
         const struct instance *instance = container_of(node, struct instance, standby.wanted);

@@ -78,10 +78,10 @@ bool planner_has_room(const struct planner *p, const struct command *cmd)
 }
 
 /* What ran before its update, unless the move is the update's own: its step, or the search for a worker that reaches its connectors. */
-static const struct program_copy *former_to_take(const struct planner *p, const struct instance *instance, enum move_reason reason)
+static const struct program_copy *former_to_take(const struct instance *instance, enum move_reason reason)
 {
     bool is_of_update = reason == MOVE_DEPLOY || reason == MOVE_CONNECTOR_FAILURE;
-    return is_of_update || !control_keeps_former(p->in->control) ? NULL : instance_former(instance);
+    return is_of_update ? NULL : instance_former(instance);
 }
 
 void planner_move_to(struct planner *p, struct command *cmd, const struct instance *instance, const struct worker *target,
@@ -95,7 +95,7 @@ void planner_move_to(struct planner *p, struct command *cmd, const struct instan
         .worker_id = command_text(cmd, text_of(target->id)),
         .reason = reason,
         .migration_id = command_text(cmd, text_of(id)),
-        .with_former = former_to_take(p, instance, reason) != NULL,
+        .with_former = former_to_take(instance, reason) != NULL,
     };
 }
 
@@ -116,7 +116,7 @@ static bool move_as(struct planner *p, struct command *cmd, const struct instanc
                     enum move_reason reason)
 {
     if (!planner_has_room(p, cmd)) return false;       /* the rest comes with the next plan */
-    const struct program_copy *former = former_to_take(p, instance, reason);
+    const struct program_copy *former = former_to_take(instance, reason);
     request.pipeline = former == NULL ? instance_spec(instance) : &former->pipeline;
     if (former == NULL) request.instance = instance;
     else request.use = (struct plan_use){ (const char *const *)former->connectors.items, former->connectors.count };

@@ -67,7 +67,7 @@ static void isolate(struct change *change, struct instance *instance)
     handover_step(change, instance, HANDOVER_GIVEN_UP);
     instance_end_move(change, instance, why);
     instance_place(change, instance, NULL);
-    instance_set_running(change, instance, false);
+    instance->current.is_running = false;
     instance_set_status(change, instance, INSTANCE_QUARANTINED, why);
     history_add_instance(change, HISTORY_PLACEMENT_QUARANTINED, instance, why);
 }

@@ -21,6 +21,7 @@ static int read_control(struct control *c, const struct json *line)
 {
     fields_free(control_fields(), c);                  /* there might be two such lines */
     int rc = fields_read(line, control_fields(), c, NULL);
+    if (rc == 0 && control_format_is_obsolete(c->format)) return ERR_OBSOLETE;
     return rc == 0 && c->format > CONTROL_FORMAT ? ERR_UNSUPPORTED : rc;
 }
 
@@ -191,13 +192,6 @@ static int read_program(struct program_copy **out, const struct json *program)
     return rc == 0 ? check_program(*out) : rc;
 }
 
-/* As written before the phases of a move said all of it. */
-static void read_former_phase(struct instance *instance, const struct json *line)
-{
-    if (json_bool_or(line, "is_source_gone", false) && !instance_is_gone(instance)) instance->handover = HANDOVER_GONE;
-    if (strcmp(json_text_or(line, "source_status", ""), instance_status_name(INSTANCE_RUNNING)) == 0) instance->current.is_running = true;
-}
-
 static int read_instance(struct control *c, const struct json *line)
 {
     struct instance *instance = mem_zalloc(sizeof *instance);
@@ -208,7 +202,6 @@ static int read_instance(struct control *c, const struct json *line)
     list_init(&instance->attention);
     int rc = fields_read(line, instance_fields(), instance, NULL);
     for (uint32_t i = 0; rc == 0 && i < instance->previous.count; i++) rc = check_program(&instance->previous.items[i]);
-    if (rc == 0) read_former_phase(instance, line);
     if (rc == 0) rc = read_program(&instance->program, json_get(line, "kept"));
     if (rc == 0) rc = read_program(&instance->current.program, json_get(line, "source_program"));
     if (rc == 0) rc = link_instance(c, instance, line);
@@ -287,7 +280,7 @@ static int read_line(struct control *c, struct text source, uint32_t *lines_left
     for (size_t i = 0; i < ARRAY_COUNT(readers); i++)
         if (strcmp(readers[i].type, type) == 0) rc = readers[i].read(c, line);
     json_free(line);
-    return rc == 0 || rc == ERR_UNSUPPORTED ? rc : ERR_CORRUPT;
+    return rc == 0 || rc == ERR_UNSUPPORTED || rc == ERR_OBSOLETE ? rc : ERR_CORRUPT;
 }
 
 /* Everything refers to something that is there. */

@@ -83,7 +83,6 @@ static void fix_current_program(struct change *change, struct instance *instance
     if (instance->current.program != NULL || instance->current.worker == NULL) return;
     standby_end(change, instance, NULL, false);
     instance->current.program = program_copy_of(instance_program(instance));
-    instance_note_source(change, instance);
 }
 
 static void unpin_program(struct instance *instance)
@@ -170,7 +169,7 @@ static void start(struct change *change, struct instance *instance)
 {
     instance->roll = ROLL_STARTED;
     instance->rolled_at_ms = change->cmd->at_ms;
-    if (!control_keeps_former(change->c) || !is_arriving(instance)) update(change, instance);
+    if (!is_arriving(instance)) update(change, instance);
 }
 
 /* Its turn has come, and first it is to run what ran before. */
@@ -181,7 +180,7 @@ static bool is_put_off(const struct instance *instance)
 
 void rollout_put_off(struct change *change, struct instance *instance)
 {
-    if (!control_keeps_former(change->c) || instance_former(instance) == NULL) return;
+    if (instance_former(instance) == NULL) return;
     add_previous(change->c, instance);
     fix_current_program(change, instance);
     unpin_program(instance);
@@ -534,7 +533,7 @@ bool rollout_failed(struct change *change, struct instance *instance, const char
         rollout_running(change, instance);         /* its former program is no remedy: the others go on without it */
         return false;
     }
-    struct back back = { .change = change, .group = group, .base = base_of(group), .failed = change->c->format < CONTROL_FORMAT_RETRY ? NULL : instance };
+    struct back back = { .change = change, .group = group, .base = base_of(group), .failed = instance };
     bool has_spec = back.base->spec != NULL;
     back.spec = has_spec ? back.base->spec : group->spec;
     back.connectors = has_spec ? back.base->connectors : group->connectors;

@@ -7,5 +7,6 @@
 
 /* Appends. */
 void control_snapshot(const struct control *c, struct bytes_buffer *out);
-/* Replaces the whole state of `c` (pointers into it become invalid). ERR_CORRUPT leaves it untouched. */
+/* Replaces the whole state of `c` (pointers into it become invalid). An error leaves it untouched:
+ * ERR_CORRUPT, ERR_UNSUPPORTED (the format is too new) or ERR_OBSOLETE (too old). */
 MUST_CHECK int control_restore(struct control *c, struct bytes snapshot);

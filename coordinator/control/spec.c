@@ -330,13 +330,6 @@ uint32_t spec_instances(const struct spec *spec)
     return count;
 }
 
-bool spec_names_disk(const struct spec *spec)
-{
-    for (uint32_t i = 0; i < spec->pipelines.count; i++)
-        if (spec->pipelines.items[i].state_disk != NULL) return true;
-    return false;
-}
-
 const struct spec_pipeline *spec_pipeline_find(const struct spec *spec, struct text name)
 {
     for (uint32_t i = 0; i < spec->pipelines.count; i++)

@@ -59,7 +59,6 @@ void spec_write_route(struct json_writer *w, const struct spec_route *route);   
 bool spec_equal(const struct spec *a, const struct spec *b);
 /* How many instances it asks for. */
 uint32_t spec_instances(const struct spec *spec);
-bool spec_names_disk(const struct spec *spec);           /* then it needs CONTROL_FORMAT_DISK */
 const struct spec_pipeline *spec_pipeline_find(const struct spec *spec, struct text name);    /* NULL if missing */
 /* Appends `px`, or `py#1` when the pipeline has several replicas. */
 void spec_instance_name(struct text_builder *out, const struct spec_pipeline *pipeline, uint32_t replica);

@@ -15,7 +15,7 @@
 
 bool instance_can_remember(const struct instance *instance)
 {
-    return instance->can_remember || instance->has_state;              /* the latter alone: told before CONTROL_FORMAT_STANDBY */
+    return instance->can_remember || instance->has_state;
 }
 
 void standby_look(struct control *c, struct instance *instance)
@@ -109,12 +109,10 @@ void standby_make_room(struct change *change, struct worker *worker)
         standby_end(change, container_of(worker->standbys.previous, struct instance, standby.node), "its worker had no room for it any more", false);
 }
 
-void standby_has_taken_over(const struct change *change, struct instance *instance, const struct worker *worker, uint64_t epoch)
+void standby_has_taken_over(struct instance *instance, const struct worker *worker, uint64_t epoch)
 {
-    if (change->c->format >= CONTROL_FORMAT_FENCE) {
-        mem_replace(&instance->ran_before_on, instance->ran_on);
-        instance->ran_before_epoch = instance->ran_epoch;
-    }
+    mem_replace(&instance->ran_before_on, instance->ran_on);
+    instance->ran_before_epoch = instance->ran_epoch;
     instance_forget_heirs(instance, epoch);
     instance->ran_epoch = epoch;
     mem_replace(&instance->ran_on, worker->id);
@@ -127,7 +125,7 @@ void standby_step_in(struct change *change, struct instance *instance, const cha
     bool is_former = instance_is_former_followed(instance);
     release(change, instance);
     if (is_former) rollout_put_off(change, instance);
-    standby_has_taken_over(change, instance, worker, epoch);
+    standby_has_taken_over(instance, worker, epoch);
     instance_fail_over(change, instance, worker, epoch, migration_id);
 }
 
@@ -174,12 +172,12 @@ static bool may_switch(const struct instance *instance, enum move_reason reason)
     return (reason == MOVE_MANUAL || reason == MOVE_DRAIN) && runs_undisturbed(instance);
 }
 
-bool standby_stays(const struct change *change, const struct instance *instance, const struct worker *target, enum move_reason reason)
+bool standby_stays(const struct instance *instance, const struct worker *target, enum move_reason reason)
 {
     bool is_planned = reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE;
     bool is_there = instance->standby.is_in_sync && instance->standby.worker != target;
-    if (change->c->format >= CONTROL_FORMAT_WAITING && reason == MOVE_CONNECTOR_FAILURE) return is_there && is_in_place(instance);
-    return change->c->format >= CONTROL_FORMAT_GUARD && is_planned && is_there && runs_undisturbed(instance);
+    if (reason == MOVE_CONNECTOR_FAILURE) return is_there && is_in_place(instance);
+    return is_planned && is_there && runs_undisturbed(instance);
 }
 
 bool standby_switch(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason, const char *migration_id)
@@ -212,7 +210,7 @@ void standby_after_update(struct change *change, struct instance *instance, cons
 {
     struct standby *standby = &instance->standby;
     bool is_there = instance->current.worker == source && instance->target.worker == NULL && instance->current.program == NULL;
-    if (change->c->format < CONTROL_FORMAT_WAITING || before->worker == NULL || !is_there || instance_former(instance) == NULL) return;
+    if (before->worker == NULL || !is_there || instance_former(instance) == NULL) return;
     INVARIANT(standby->worker == NULL && before->epoch < instance->current.epoch);
     standby->epoch = before->epoch;
     standby->seq = before->seq;
@@ -286,9 +284,9 @@ void standby_told(struct change *change, struct instance *instance, const struct
 
 /* ---- who else has it ---- */
 
-bool instance_is_on_disk_of(const struct control *c, const struct instance *instance, const struct worker *worker)
+bool instance_is_on_disk_of(const struct instance *instance, const struct worker *worker)
 {
-    const char *disk = instance_spec_elsewhere(c, instance)->state_disk;
+    const char *disk = instance_spec_elsewhere(instance)->state_disk;
     return worker->keeps_state && (disk == NULL || strcmp(disk, "off") != 0);
 }
 
@@ -296,14 +294,14 @@ const struct worker *instance_keeper(const struct control *c, const struct insta
 {
     const struct worker *worker = instance_can_remember(instance) ? control_worker(c, instance->ran_on) : NULL;
     bool went_on_alone = instance->ran_before_epoch == instance->ran_epoch;              /* it lived a moment ago, and may only be cut off */
-    return worker != NULL && (instance_is_on_disk_of(c, instance, worker) || went_on_alone) ? worker : NULL;
+    return worker != NULL && (instance_is_on_disk_of(instance, worker) || went_on_alone) ? worker : NULL;
 }
 
 bool instance_is_on_other_disk(const struct control *c, const struct instance *instance, const struct worker *worker)
 {
     const struct worker *keeper = instance_keeper(c, instance);
     if (keeper == NULL || keeper == worker || instance->declined_epoch == instance->ran_epoch) return false;
-    return instance_is_on_disk_of(c, instance, keeper);
+    return instance_is_on_disk_of(instance, keeper);
 }
 
 void instance_return_to_keeper(struct change *change, struct instance *instance)
@@ -326,7 +324,6 @@ static bool has_another_worker(const struct control *c, const struct worker *but
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance)
 {
     if (!instance_can_remember(instance) || instance->standby.worker != NULL) return NULL;
-    if (c->format < CONTROL_FORMAT_STANDBY) return "a coordinator of an older version is a member";
     if (instance->status != INSTANCE_RUNNING) return instance->current.is_running ? "its update waits" : "it does not run";
     if (!has_another_worker(c, instance->current.worker)) return "only one worker";
     return instance->standby.error != NULL ? instance->standby.error : "no other worker has room and the labels for it";

@@ -197,19 +197,14 @@ const struct program_copy *instance_former(const struct instance *instance)
     return former->is_draining || program_views_same(program_view_of(former), instance_program(instance)) ? NULL : former;
 }
 
-bool control_keeps_former(const struct control *c)
-{
-    return c->format >= CONTROL_FORMAT_FORMER;
-}
-
 bool instance_is_target_tried(const struct instance *instance)
 {
     return instance->handover == HANDOVER_PREPARING && instance_former(instance) != NULL;
 }
 
-const struct spec_pipeline *instance_spec_elsewhere(const struct control *c, const struct instance *instance)
+const struct spec_pipeline *instance_spec_elsewhere(const struct instance *instance)
 {
-    const struct program_copy *former = control_keeps_former(c) ? instance_former(instance) : NULL;
+    const struct program_copy *former = instance_former(instance);
     return former != NULL ? &former->pipeline : instance_spec(instance);
 }
 

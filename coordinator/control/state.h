@@ -31,6 +31,7 @@
 #include "coordinator/control/connector_spec.h"
 #include "coordinator/control/fields.h"
 #include "coordinator/control/program_copy.h"
+#include "coordinator/control/format.h"
 #include "coordinator/control/spec.h"
 
 /* ---- enumerations: enum worker_status, ...; worker_status_name(v) is the text ("" for none), worker_status_names the table ---- */
@@ -276,24 +277,6 @@ struct history_event {
     char *request_id;                  /* NULL: none */
 };
 
-/* Of commands and snapshots, as this version writes and reads them: one more for each command, value or field that an older one would not
- * understand. A group uses only what all its members know (control.format); who meets something newer stops instead of skipping it. */
-#define CONTROL_FORMAT 7u
-#define CONTROL_FORMAT_FORMER 3u       /* what ran before an update goes along (instance_former) */
-#define CONTROL_FORMAT_PUT 4u          /* a connector that was deleted meanwhile is not created by changing it */
-#define CONTROL_FORMAT_RETRY 4u        /* what ran before an update is tried again at once when its worker refuses it */
-#define CONTROL_FORMAT_SPARES 4u       /* members that do not vote until they are promoted */
-#define CONTROL_FORMAT_STANDBY 5u      /* a second worker follows what remembers something */
-#define CONTROL_FORMAT_GUARD 6u        /* and goes on with that while the pipeline moves to a third one */
-#define CONTROL_FORMAT_SILENT 7u       /* what lives twice does not wait until a silent worker is given up */
-#define CONTROL_FORMAT_WAITING 7u      /* a standby stays while an update waits, and while a third worker is tried for a connector */
-#define CONTROL_FORMAT_AFFINITY 7u     /* an update takes a pipeline to the worker that it newly names */
-#define CONTROL_FORMAT_FENCE 7u        /* a standby that is given a pipeline may say that it is stale */
-#define CONTROL_FORMAT_DISK 7u         /* a pipeline says what is written to the disk */
-#define CONTROL_FORMAT_LIMITS 7u       /* limits come with the commands */
-#define CONTROL_FORMAT_CUT 7u          /* replicas keep what they remember when their number changes */
-#define CONTROL_FORMAT_LOSS 7u         /* the events of a loss say how long it took */
-
 struct member {
     uint32_t node_id;
     uint32_t format;                   /* the newest that it knows; 0: it has not said */
@@ -329,7 +312,7 @@ struct state_check {
 
 struct control {
     char *cluster_id;                  /* NULL before CLUSTER_CREATED */
-    uint32_t format;                   /* what may be used: CONTROL_FORMAT */
+    uint32_t format;                   /* negotiated by the members (format.h); 0: not yet */
     uint64_t applied_index;            /* of the last command, refused ones included */
     uint64_t applied_at_ms;            /* its at_ms */
     uint32_t leader_node;              /* by the last LEADER_CHANGED */
@@ -402,12 +385,10 @@ struct program_view instance_program_there(const struct instance *instance);
 uint32_t instance_version_there(const struct instance *instance);
 /* Does a new version of its group, which has `next` for it, start it anew? */
 bool instance_must_update(const struct instance *instance, struct program_view next);
-/* Do all members know that? Until then nobody does it: they would come to different states, and so would a log from before. */
-bool control_keeps_former(const struct control *c);
 /* Its target is to run an update and has not reached the brokers for it: the current worker goes on with what ran before, and whoever that is. */
 bool instance_is_target_tried(const struct instance *instance);
 /* Of the two, what it gets when it is placed for another reason than its update. */
-const struct spec_pipeline *instance_spec_elsewhere(const struct control *c, const struct instance *instance);
+const struct spec_pipeline *instance_spec_elsewhere(const struct instance *instance);
 /* What its worker, or the target of its move, was told to run at this epoch. */
 struct program_view instance_program_at(const struct instance *instance, uint64_t epoch);
 /* An update found no place yet, and the worker that it left runs what was before: nothing that this one says is said of the update. */
@@ -420,7 +401,7 @@ uint64_t instance_desired_epoch(const struct instance *instance, const struct wo
 /* Its replica was removed: it gives up its subscriptions and works off what its broker session still holds. */
 struct instance *instance_sibling(const struct instance *instance, uint32_t replica);      /* of the same pipeline; NULL: there is none */
 /* `first`, a replica 0, and its siblings would keep what they remember if their pipeline became `next`, with another number of replicas. */
-bool cut_can_lead_to(const struct control *c, const struct instance *first, const struct spec_pipeline *next);
+bool cut_can_lead_to(const struct instance *first, const struct spec_pipeline *next);
 bool instance_is_draining(const struct instance *instance);
 /* Connectors of the cluster that a program uses, and its dead letter connector last, each once, with the contents that it knows. `out` may be
  * NULL. At most out_max are stored; returns how many there are. */
@@ -459,7 +440,7 @@ const struct worker *instance_keeper(const struct control *c, const struct insta
 /* True if `worker` must decline the pipeline instead of starting it empty. This happens at most once per ran_epoch,
  * so that a pipeline whose keeper cannot run it still starts. */
 bool instance_is_on_other_disk(const struct control *c, const struct instance *instance, const struct worker *worker);
-bool instance_is_on_disk_of(const struct control *c, const struct instance *instance, const struct worker *worker);      /* if that runs or follows it */
+bool instance_is_on_disk_of(const struct instance *instance, const struct worker *worker);      /* if that runs or follows it */
 /* Why it has no standby in sync; NULL: it has, or remembers nothing, or the copy is under way. */
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance);
 /* Is it unknown that brokers lost so many of its sessions in this epoch? An epoch counts from 0. */

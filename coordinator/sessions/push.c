@@ -120,14 +120,14 @@ static struct run_origin origin_of(const struct control *control, const struct i
 }
 
 /* For the worker that runs it. */
-static struct run_standby standby_of(const struct control *control, const struct instance *instance, uint64_t epoch, struct arena *arena)
+static struct run_standby standby_of(const struct instance *instance, uint64_t epoch, struct arena *arena)
 {
     const struct standby *standby = &instance->standby;
     if (standby->worker == NULL || epoch != instance->current.epoch) return (struct run_standby){ 0 };
     OWNED(text_builder) url = { 0 };
     append_url(instance, standby->worker, "standby", epoch, standby->epoch, &url);
     return (struct run_standby){ .epoch = standby->epoch, .url = arena_text(arena, text_builder_view(&url)).data,
-                                  .may_fence = control->format >= CONTROL_FORMAT_FENCE };
+                                  .may_fence = true };
 }
 
 /* The state at a marker is asked for by the id of the cut, and for no epoch. */
@@ -177,7 +177,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .dead_letter = { program.dead_letter_connector, program.dead_letter_topic }, .state_disk = pipeline->state_disk,
         .is_held = is_held(instance, epoch), .must_reach = is_held(instance, epoch) && instance_must_reach(instance),
         .is_draining = program.is_draining, .origin = origin_of(control, instance, epoch, arena),
-        .is_standby = is_standby(instance, epoch), .standby = standby_of(control, instance, epoch, arena),
+        .is_standby = is_standby(instance, epoch), .standby = standby_of(instance, epoch, arena),
         .cut = cut_of(instance, pipeline, arena),
     };
     former_of(control, instance, pipeline, arena, &assignment);

@@ -128,7 +128,7 @@ void reports_take(struct reports *reports, const char *worker_id, uint64_t sessi
     pending->sessions_lost = report->sessions_lost;
     pending->can_remember = report->can_remember;
     pending->has_state = report->has_state;
-    pending->is_former_running = report->is_former_running && control_keeps_former(control_of(reports));
+    pending->is_former_running = report->is_former_running;
     pending->standby = report->standby;
     pending->standby_lost = report->standby_lost;
     mem_replace(&pending->state_lost, report->state_lost);

@@ -36,8 +36,6 @@ struct ws_session {
     uint64_t told_members;             /* hash of the addresses that it knows */
     struct command *join;              /* to be proposed; NULL when that is done */
     bool is_join_in_flight;
-    bool is_join_whole;                /* what was proposed last is all of it; */
-    bool awaits_format;                /* and some member does not know the rest yet */
     uint64_t join_retry_ms;            /* not before */
     bool is_suspect;                   /* the leader was told of this silence */
     struct push push;
@@ -67,11 +65,6 @@ struct rest_session {                    /* a worker that has no WebSocket */
     char *worker_id;
     uint64_t session;
 };
-
-static bool knows_state(const struct ws_hub *hub)
-{
-    return backend_control(hub->backend)->format >= CONTROL_FORMAT_STANDBY;
-}
 
 static struct liveness *liveness_of(const struct ws_hub *hub)
 {
@@ -312,7 +305,6 @@ static void session_identify(struct ws_session *s, struct wire_identity *identit
     if (s->phase == WS_NEW) session_start(s, identity);
     s->incarnation = identity->incarnation;
     command_free(s->join);
-    s->awaits_format = false;
     s->join = join_command(identity, &(struct join){ .node = hub->backend->node_id, .wall_ms = clock_wall_ms(), .session = s->session,
                                                      .transport = TRANSPORT_WS });
     uint64_t now = clock_monotonic_ms();
@@ -326,13 +318,6 @@ static void session_identify(struct ws_session *s, struct wire_identity *identit
 }
 
 /* ---- registration ---- */
-/* Without what some member would not understand. */
-static void propose_join(struct ws_hub *hub, struct command *command, leader_rpc_done_fn done, void *arg)
-{
-    if (!knows_state(hub)) command->worker_joined.state_disk = STATE_DISK_NOT_SAID;
-    leader_rpc_propose(hub->leader_rpc, command, done, arg);
-}
-
 static void on_joined(void *arg, int status, int result)
 {
     struct ws_session *s = arg;
@@ -340,8 +325,6 @@ static void on_joined(void *arg, int status, int result)
     s->join_retry_ms = clock_monotonic_ms() + JOIN_RETRY_MS;
     if (status != 0 || s->phase == WS_ENDED) return;
     const struct worker *worker = control_worker(backend_control(s->hub->backend), s->worker_id);
-    s->awaits_format = result == 0 && !s->is_join_whole;
-    if (s->awaits_format) return;
     command_free(s->join);
     s->join = NULL;
     switch (result) {
@@ -394,11 +377,9 @@ static void session_step(struct ws_session *s, uint64_t members, uint64_t now)
         s->previous_session = 0;
         if (s->told_members != members) send_ack(s);
     }
-    bool is_too_soon = s->awaits_format && !knows_state(s->hub);
-    if (s->join != NULL && !s->is_join_in_flight && now >= s->join_retry_ms && !is_too_soon) {
+    if (s->join != NULL && !s->is_join_in_flight && now >= s->join_retry_ms) {
         s->is_join_in_flight = true;
-        s->is_join_whole = knows_state(s->hub) || s->join->worker_joined.state_disk != STATE_DISK_KEPT;
-        propose_join(s->hub, command_copy(s->join), on_joined, s);
+        leader_rpc_propose(s->hub->leader_rpc, command_copy(s->join), on_joined, s);
     }
     if (is_named && ws_hub_can_confirm(s->hub) && websocket_unsent_bytes(s->socket) <= PUSH_UNSENT_BYTES_MAX)
         push_step(&s->push, backend_control(s->hub->backend), worker,
@@ -427,7 +408,7 @@ static void session_suspect(struct ws_session *s, uint64_t now)
     const struct control *control = backend_control(s->hub->backend);
     bool was_suspect = s->is_suspect;
     s->is_suspect = s->phase == WS_JOINED && liveness_own_is_suspect(liveness_of(s->hub), s->session, now);
-    if (!s->is_suspect || was_suspect || control->format < CONTROL_FORMAT_SILENT) return;
+    if (!s->is_suspect || was_suspect) return;
     const struct worker *worker = control_worker(control, s->worker_id);
     if (worker == NULL || !worker_is_half_of_a_pair(worker)) return;
     struct command *command = command_new(COMMAND_WORKER_SILENT, clock_wall_ms(), s->hub->backend->node_id);
@@ -595,7 +576,7 @@ void ws_hub_rest_join(struct ws_hub *hub, const struct wire_identity *identity, 
     rest_hold(hub, identity->worker_id, session, clock_monotonic_ms());
     struct command *command = join_command(identity, &(struct join){ .node = hub->backend->node_id, .wall_ms = clock_wall_ms(),
                                                                      .session = session, .transport = TRANSPORT_REST });
-    propose_join(hub, command, done, arg);
+    leader_rpc_propose(hub->leader_rpc, command, done, arg);
 }
 
 uint64_t ws_hub_rest_session(const struct ws_hub *hub, const char *worker_id)

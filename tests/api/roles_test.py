@@ -124,7 +124,7 @@ def test_a_worker_is_taken_over_by_nobody_and_keeps_its_id(guarded):
 
 
 def test_a_key_of_operators_becomes_one_of_workers_and_nothing_restarts(tmp_path):
-    """As docs/operating.md says it, for clusters that are older than the role."""
+    """Follows the procedure in docs/operating.md."""
     def write_keys(**of_workers):
         keys = [{"key": "k-admin", "role": "admin"}, {"key": "k-other", "role": "operator"}, {"key": "k-plant", **of_workers}]
         (tmp_path / "keys").write_text(json.dumps({"keys": keys}))

@@ -28,13 +28,12 @@ class Coordinator:
         self.url = f"http://127.0.0.1:{port}"
         self.flags = flags
         self.prefix = []                 # a command that runs the process, e.g. under a group of its own
-        self.binary = None               # another one than that under test
         self.data_dir = cluster.folder / f"{self.name}-data"
         self.api = Api(self.url, cluster.key)
         self.process = None
 
     def start(self, wait=True):
-        argv = [*self.prefix, self.binary or binary(), "coordinator", "--port", self.port, "--raft-node-id", self.id, "--data-dir", self.data_dir]
+        argv = [*self.prefix, binary(), "coordinator", "--port", self.port, "--raft-node-id", self.id, "--data-dir", self.data_dir]
         if len(self.cluster.peer_urls) > 1 and not {"--join", "--raft-join"} & set(self.flags):
             argv += ["--raft-peers", ",".join(self.cluster.peer_urls)]
         if self.cluster.key:
@@ -64,11 +63,10 @@ class Worker:
         self.flags = flags
         self.api = Api(self.url, cluster.key, prefix="/api/v1/pipelines/")
         self.process = None
-        self.binary = None               # another one than that under test
         self.prefix = []                 # a command that runs the process, e.g. under a group of its own
 
     def start(self):
-        argv = [*self.prefix, self.binary or binary(), "server", "--port", self.port, "--worker-id", self.id, "--workdir", self.cluster.folder]
+        argv = [*self.prefix, binary(), "server", "--port", self.port, "--worker-id", self.id, "--workdir", self.cluster.folder]
         if self.home is not None:
             argv += ["--coordinator", self.home.url]
         if self.cluster.key:

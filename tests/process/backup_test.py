@@ -226,6 +226,7 @@ DAMAGES = {
     "it was cut off: use": lambda whole: whole[:40],
     "its checksum is wrong": lambda whole: whole[:len(whole) // 2] + bytes([whole[len(whole) // 2] ^ 1]) + whole[len(whole) // 2 + 1:],
     "it is damaged": lambda whole: whole + b"\n",
+    "older perun (format 6,": lambda whole: sealed(re.sub(rb'"format":\d+', b'"format":6', whole[:-65])),
     "perun 99.0.0 has made it, which is newer": lambda whole: sealed(re.sub(rb'"version":"[^"]*"', b'"version":"99.0.0"',
                                                                             re.sub(rb'"format":\d+', b'"format":999', whole[:-65], count=1), count=1)),
 }

@@ -4,14 +4,16 @@ import os
 import pathlib
 import re
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from tests.harness.cluster import Cluster
 from tests.harness.process import wait_until
 from tests.process.members_test import names, write
-from tests.process.versions_test import write_past_a_comparison
 
+COMPARED_ENTRIES = 1100                  # among so many entries of the log all members compare their states (node_state_check.c)
+WRITERS = 20
 WRITTEN = [f"n{number}" for number in range(20)]
 
 
@@ -107,6 +109,19 @@ def turn_memory(process, old, new):
         for begin, end in ([int(at, 16) for at in area[0].split("-")] for area in areas if area[1] == "rw-p" and area[5:] in ([], ["[heap]"])):
             for found in re.finditer(old, os.pread(memory.fileno(), min(end - begin, 2**24), begin)):
                 os.pwrite(memory.fileno(), new, begin + found.start())
+
+
+def write_past_a_comparison(cluster):
+    leader = cluster.wait_leader()
+
+    def write(writer):
+        new = {"name": f"c{writer}", "connector_type": "console"}
+        wait_until(lambda: cluster.api().post("connectors", new).status in (200, 201, 409), 30, "a connector")
+        for number in range(COMPARED_ENTRIES // WRITERS):
+            spec = {"name": f"c{writer}", "connector_type": "console", "description": f"{leader.id} {number}"}
+            wait_until(lambda: cluster.api().put(f"connectors/c{writer}", spec).taken(), 30, "a write")
+    with ThreadPoolExecutor(WRITERS) as pool:
+        list(pool.map(write, range(WRITERS)))
 
 
 def test_a_coordinator_whose_state_is_not_that_of_the_others_says_so():

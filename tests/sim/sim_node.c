@@ -72,6 +72,12 @@ int replog_recover(const char *path, const char *address, uint64_t *index, uint6
     UNREACHABLE();                       /* no test of the simulation does that */
 }
 
+void replog_inspect(const char *path, replog_visit_fn visit, void *arg)
+{
+    (void)path, (void)visit, (void)arg;
+    UNREACHABLE();
+}
+
 int replog_begin(const char *path, uint32_t id, struct bytes state, uint64_t index, struct text_builder *why)
 {
     (void)path, (void)id, (void)state, (void)index, (void)why;

@@ -50,7 +50,7 @@ ONLY_FILES = {("cli", "coordinator"): {"coordinator/node.h", "coordinator/option
 FOREIGN = {
     "uv.h": {"common/net", "raft", "worker/connector", "worker/mqtt", "worker/host", "coordinator", "worker", "cli"},
     "libwebsockets.h": {"common/net"},
-    "raft.h": {"raft"}, "raft/uv.h": {"raft"}, "raft/fixture.h": {"raft", "tests/sim"},
+    "raft.h": {"raft"}, "raft/fixture.h": {"raft", "tests/sim"},
     "MQTTAsync.h": {"worker/mqtt"}, "MQTTClientPersistence.h": {"worker/mqtt"},
     "cjson/cJSON.h": {"common/json"},
 }

@@ -73,7 +73,7 @@ TEST(what_is_newer_than_this_version_is_not_skipped)
     struct bytes_buffer snapshot = { 0 };
     static const char unknown[] = "{\"kind\":\"moon_phase_set\",\"data\":{}}";
     world_init(&w);
-    w.control->format = CONTROL_FORMAT - 1;
+    w.control->format = 0;
     CHECK_INT(raise_format(&w, CONTROL_FORMAT + 1), ERR_UNSUPPORTED);
     CHECK_INT(raise_format(&w, CONTROL_FORMAT), 0);
     CHECK_INT(raise_format(&w, CONTROL_FORMAT), ERR_STALE);
@@ -84,6 +84,44 @@ TEST(what_is_newer_than_this_version_is_not_skipped)
     CHECK_INT(control_restore(other, bytes_buffer_view(&snapshot)), ERR_UNSUPPORTED);
     control_free(other);
     bytes_buffer_free(&snapshot);
+    world_free(&w);
+}
+
+static int announce(struct world *w, uint32_t node_id, uint32_t format)
+{
+    struct command *cmd = world_command(w, COMMAND_MEMBER_PUT);
+    cmd->member_put = (struct command_member_put){ .node_id = node_id, .address = "http://c", .format = format };
+    return world_apply(w, cmd);
+}
+
+TEST(the_format_is_raised_only_when_all_members_support_it)
+{
+    struct world w;
+    world_init(&w);
+    w.control->format = 0;
+    CHECK(plan_format(w.control, w.wall_ms, 1) == NULL);
+    CHECK(announce(&w, 1, CONTROL_FORMAT) == 0 && announce(&w, 2, 0) == 0);
+    CHECK(plan_format(w.control, w.wall_ms, 1) == NULL);
+    CHECK_INT(announce(&w, 2, CONTROL_FORMAT_MIN - 1), 0);
+    CHECK(plan_format(w.control, w.wall_ms, 1) == NULL);
+    CHECK_INT(announce(&w, 2, CONTROL_FORMAT + 1), 0);
+    CHECK_INT(world_apply(&w, plan_format(w.control, w.wall_ms, 1)), 0);
+    CHECK_INT(w.control->format, CONTROL_FORMAT);
+    CHECK(plan_format(w.control, w.wall_ms, 1) == NULL);
+    world_free(&w);
+}
+
+TEST(an_obsolete_format_from_the_leader_is_rejected)
+{
+    struct world w;
+    OWNED(bytes_buffer) snapshot = { 0 };
+    world_init(&w);
+    w.control->format = CONTROL_FORMAT_MIN - 1;
+    control_snapshot(w.control, &snapshot);
+    w.control->format = 0;
+    CHECK_INT(control_restore(w.control, bytes_buffer_view(&snapshot)), ERR_OBSOLETE);
+    CHECK_INT(raise_format(&w, CONTROL_FORMAT_MIN - 1), ERR_OBSOLETE);
+    CHECK_INT(w.control->format, 0);
     world_free(&w);
 }
 

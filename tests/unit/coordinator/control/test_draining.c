@@ -350,13 +350,3 @@ TEST(an_update_that_is_taken_back_makes_no_cut_and_one_that_is_superseded_makes_
     CHECK(cut->phase == RUN_CUT_OVER && cut->from == 2 && cut->to == 3);
     world_free(&w);
 }
-
-TEST(no_cut_is_made_while_a_coordinator_does_not_know_of_cuts)
-{
-    struct world w;
-    const struct cut_record *cut = start_remembering(&w, KEYED(2));
-    w.control->format = CONTROL_FORMAT_CUT - 1;
-    CHECK_INT(world_put(&w, KEYED(3), NULL), 0);
-    CHECK(cut->phase == RUN_CUT_NONE);
-    world_free(&w);
-}

@@ -140,8 +140,6 @@ TEST(a_changed_affinity_moves_the_pipeline_if_that_worker_can_take_it)
     CHECK_STR(put_affine(&w, "a", "w3"), "p0 Running w2@3");           /* there is none */
     CHECK_INT(world_join(&w, "w3", 1), 0);
     CHECK_STR(put_affine(&w, "b", "w3"), "p0 Running w2@4");           /* another program is no reason to move */
-    w.control->format = CONTROL_FORMAT_AFFINITY - 1;
-    CHECK_STR(put_affine(&w, "b", "w1"), "p0 Running w2@5");
     world_free(&w);
 }
 

@@ -179,7 +179,7 @@ TEST(an_update_follows_a_hand_over_that_has_stopped_the_source)
     world_free(&w);
 }
 
-TEST(a_target_of_an_older_version_that_connects_at_once_is_taken_as_it_is)
+TEST(a_target_that_connects_at_once_is_taken_as_it_is)
 {
     struct world w;
     moving(&w);

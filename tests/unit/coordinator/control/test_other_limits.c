@@ -58,21 +58,18 @@ static int put_group(struct world *w, uint32_t number, uint32_t groups_max)
     return world_apply(w, cmd);
 }
 
-TEST(the_limit_on_a_number_is_that_of_the_command_once_all_members_know_it)
+TEST(the_limit_on_a_number_is_that_of_the_command)
 {
     static const struct {
         int (*put)(struct world *w, uint32_t number, uint32_t count_max);
-        uint32_t before_max;
-    } kinds[] = { { join, 1000 }, { put_connector, 1000 }, { put_group, 10000 } };
+        uint32_t own_max;
+    } kinds[] = { { join, LIMIT_WORKERS_MAX }, { put_connector, LIMIT_CONNECTORS_MAX }, { put_group, LIMIT_GROUPS_MAX } };
     for (size_t k = 0; k < ARRAY_COUNT(kinds); k++) {
         struct world w;
-        uint32_t most = kinds[k].before_max;
+        uint32_t most = kinds[k].own_max;
         world_init(&w);
         for (uint32_t i = 0; i < 3; i++) CHECK_INT(kinds[k].put(&w, i, 2), i < 2 ? 0 : ERR_FULL);
-        for (uint32_t i = 2; i <= most; i++) CHECK_INT(kinds[k].put(&w, i, 0), i < most ? 0 : ERR_FULL);
-        w.control->format = CONTROL_FORMAT_LIMITS - 1;
-        CHECK_INT(kinds[k].put(&w, most, most + 1), ERR_FULL);
-        w.control->format = CONTROL_FORMAT;
+        for (uint32_t i = 2; i <= most; i++) CHECK_INT(kinds[k].put(&w, i, most), i < most ? 0 : ERR_FULL);
         CHECK_INT(kinds[k].put(&w, most, most + 1), 0);
         CHECK_INT(kinds[k].put(&w, most + 1, most + 1), ERR_FULL);
         CHECK(world_survives_snapshot(&w));
@@ -130,9 +127,6 @@ TEST(the_state_keeps_as_much_as_the_log_says_and_a_leader_proposes_its_own_limit
     CHECK_INT(w.control->history_count, LIMIT_HISTORY_EVENTS_MAX + 5);
     CHECK_INT(control_group(w.control, "g")->versions.count, LIMIT_VERSIONS_PER_GROUP_MAX + 5);
     CHECK(world_survives_snapshot(&w));
-    w.control->format = CONTROL_FORMAT_LIMITS - 1;
-    CHECK(plan_retention(w.control, w.wall_ms, 1) == NULL);
-    w.control->format = CONTROL_FORMAT;
     CHECK_INT(world_apply(&w, plan_retention(w.control, w.wall_ms, 1)), 0);
     CHECK(plan_retention(w.control, w.wall_ms, 1) == NULL);
     CHECK_INT(update(&w), 0);

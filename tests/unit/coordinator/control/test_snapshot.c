@@ -250,44 +250,6 @@ TEST(snapshots_that_contradict_themselves_are_refused)
 }
 
 /* Duplicated, late and swapped commands: two replicas that see the same log are equal whatever is in it. */
-static void replace_all(struct text_builder *text, const char *from, const char *to)
-{
-    struct text_builder out = { 0 };
-    const char *at = text_builder_cstr(text);
-    for (const char *next; (next = strstr(at, from)) != NULL; at = next + strlen(from)) {
-        text_append(&out, text_slice(at, (size_t)(next - at)));
-        text_append_cstr(&out, to);
-    }
-    text_append_cstr(&out, at);
-    text_builder_free(text);
-    *text = out;
-}
-/* Without the last line, which has the hash. */
-static void write_body(const struct world *w, struct text_builder *text)
-{
-    struct bytes_buffer snapshot = { 0 };
-    control_snapshot(w->control, &snapshot);
-    size_t length = snapshot.length - 1;
-    while (snapshot.data[length - 1] != '\n') length--;
-    text_append(text, text_slice((const char *)snapshot.data, length));
-    bytes_buffer_free(&snapshot);
-}
-TEST(a_snapshot_that_says_by_flags_who_runs_a_moving_pipeline_is_read)
-{
-    struct world w;
-    struct text_builder text = { 0 };
-    some_state(&w);
-    uint64_t hash = control_hash(w.control);
-    write_body(&w, &text);
-    replace_all(&text, "\"handover\":\"gone\"", "\"is_source_gone\":true");
-    replace_all(&text, "\"is_running\":true", "\"source_status\":\"Running\"");
-    CHECK(strstr(text_builder_cstr(&text), "source_status") != NULL && strstr(text_builder_cstr(&text), "is_source_gone") != NULL);
-    CHECK_INT(restore_text(&w, text_builder_cstr(&text)), 0);
-    CHECK(control_hash(w.control) == hash);
-    text_builder_free(&text);
-    world_free(&w);
-}
-
 TEST(a_log_with_repetitions_gives_equal_states)
 {
     struct world w;

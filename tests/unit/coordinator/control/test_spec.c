@@ -111,7 +111,6 @@ TEST(what_a_pipeline_says_of_the_disk_is_in_the_normal_form_only_if_it_is_said)
         read_spec(&r, json, NULL);
         CHECK_INT(r.rc, cases[i].rc);
         CHECK(strstr(text_builder_cstr(r.rc == 0 ? &r.normal : &r.why), cases[i].end) != NULL);
-        if (r.rc == 0) CHECK_INT(spec_names_disk(r.spec), i == 0);
         done(&r);
     }
 }

@@ -588,16 +588,6 @@ TEST(it_makes_room_for_what_is_to_run)
     end(&w);
 }
 
-TEST(older_members_know_no_standby)
-{
-    struct world w;
-    begin(&w);
-    w.control->format = CONTROL_FORMAT_STANDBY - 1;
-    CHECK_STR(world_plan(&w), "");
-    CHECK_STR(instance_standby_obstacle(w.control, world_instance(&w, "p0")), "a coordinator of an older version is a member");
-    end(&w);
-}
-
 /* ---- disks ---- */
 
 /* Both are lost in one plan. w2 was to run it last, and may have. */

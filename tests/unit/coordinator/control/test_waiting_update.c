@@ -159,32 +159,3 @@ TEST(a_broker_that_both_versions_use_has_its_time_to_return)
     CHECK(strstr(world_plan(&w), "ROLLOUT_FAILED") != NULL);
     world_free(&w);
 }
-
-/* An older member would give the update away, and so did the log that it wrote. */
-TEST(until_all_members_know_better_the_update_alone_goes_elsewhere)
-{
-    struct world w;
-    start(&w);
-    w.control->format = CONTROL_FORMAT_FORMER - 1;
-    world_close(&w, "w1");
-    world_run(&w);
-    CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@2>w2@3");
-    CHECK_STR(source(&w), "b");
-    world_free(&w);
-}
-
-TEST(what_runs_is_known_when_the_last_older_member_is_gone)
-{
-    struct world w;
-    world_init(&w);
-    w.control->format = CONTROL_FORMAT_FORMER - 1;
-    CHECK(world_join(&w, "w1", 1) == 0 && world_join(&w, "w2", 1) == 0 && world_connector(&w, "mq", "b1") == 0 && world_put(&w, GROUP("a"), "mq") == 0);
-    world_settle(&w);
-    world_leave_former(&w);
-    CHECK_INT(world_put(&w, GROUP("b"), "mq"), 0);
-    CHECK_INT(world_waits_to_replace(&w, "w1", "g", "p0", 2, "refused"), 0);
-    world_close(&w, "w1");
-    world_run(&w);
-    CHECK_STR(source(&w), "a");
-    world_free(&w);
-}

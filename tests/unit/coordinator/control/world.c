@@ -1,7 +1,6 @@
 /* See world.h. */
 #include "tests/unit/coordinator/control/world.h"
 
-#include <dlfcn.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -17,85 +16,8 @@ void world_init(struct world *w)
                                 .self = 1, .silence_ms = 1000, .heartbeat_timeout_ms = 15000, .grace_ms = 3000, .node_silence_ms = 3000 });
 }
 
-static void find_function(void *library, const char *name, void *out)
-{
-    void *found = dlsym(library, name);
-    INVARIANT(found != NULL);
-    memcpy(out, &found, sizeof found);
-}
-
-/* Both, if the other version knows it. */
-static bool raise_format(struct world *w, struct control *former, uint32_t format)
-{
-    struct bytes_buffer encoded = { 0 };
-    struct command *cmd = world_command(w, COMMAND_FORMAT_RAISED);
-    cmd->format_raised.format = format;
-    command_encode(cmd, &encoded);
-    command_free(cmd);
-    w->former.control = former;
-    bool is_known = w->former.apply(former, 1, bytes_buffer_view(&encoded)) == 0;
-    if (is_known) INVARIANT(control_apply_bytes(w->control, w->index = 1, bytes_buffer_view(&encoded)) == 0);
-    else w->former.free(former);
-    bytes_buffer_free(&encoded);
-    return is_known;
-}
-
-void world_meet_former(struct world *w)
-{
-    const char *path = getenv("FORMER");
-    if (path == NULL) return;
-    void *library = dlopen(path, RTLD_NOW | RTLD_LOCAL);
-    if (library == NULL) fprintf(stderr, "%s\n", dlerror());
-    INVARIANT(library != NULL);
-    struct control *(*begin)(void);
-    find_function(library, "control_new", &begin);
-    find_function(library, "control_apply_bytes", &w->former.apply);
-    find_function(library, "control_snapshot", &w->former.snapshot);
-    find_function(library, "control_free", &w->former.free);
-    w->control->format = 0;
-    for (uint32_t format = CONTROL_FORMAT; !raise_format(w, begin(), format); format--) INVARIANT(format > 1);
-}
-
-static void append_line(struct text_builder *out, const struct bytes_buffer *lines, size_t at)
-{
-    while (at > 0 && lines->data[at - 1] != '\n') at--;
-    const uint8_t *end = memchr(lines->data + at, '\n', lines->length - at);
-    text_append(out, text_slice((const char *)lines->data + at, end == NULL ? lines->length - at : (size_t)(end - lines->data) - at));
-}
-
-bool world_differs(const struct world *w, struct text_builder *out)
-{
-    struct bytes_buffer ours = { 0 }, theirs = { 0 };
-    if (w->former.control == NULL) return false;
-    control_snapshot(w->control, &ours);
-    w->former.snapshot(w->former.control, &theirs);
-    size_t at = 0;
-    while (at < ours.length && at < theirs.length && ours.data[at] == theirs.data[at]) at++;
-    bool is_different = at < ours.length || at < theirs.length;
-    if (is_different) {
-        text_append_cstr(out, "!! this version: ");
-        append_line(out, &ours, at);
-        text_append_cstr(out, "\n!! the former:   ");
-        append_line(out, &theirs, at);
-        text_append_char(out, '\n');
-    }
-    bytes_buffer_free(&ours);
-    bytes_buffer_free(&theirs);
-    return is_different;
-}
-
-void world_leave_former(struct world *w)
-{
-    if (w->former.control != NULL) w->former.free(w->former.control);
-    w->former.control = NULL;
-    struct command *cmd = world_command(w, COMMAND_FORMAT_RAISED);
-    cmd->format_raised.format = CONTROL_FORMAT;
-    (void)!world_apply(w, cmd);
-}
-
 void world_free(struct world *w)
 {
-    if (w->former.control != NULL) w->former.free(w->former.control);
     control_free(w->control);
     liveness_free(&w->seen);
     text_builder_free(&w->trace);
@@ -122,7 +44,6 @@ int world_apply(struct world *w, struct command *cmd)
     command_encode(cmd, &encoded);
     command_free(cmd);
     int rc = control_apply_bytes(w->control, ++w->index, bytes_buffer_view(&encoded));
-    if (w->former.control != NULL) (void)w->former.apply(w->former.control, w->index, bytes_buffer_view(&encoded));
     bytes_buffer_free(&encoded);
     return rc;
 }
@@ -305,7 +226,7 @@ static int waits(struct world *w, const char *worker, const char *group, const c
     report->error = command_text(cmd, text_of(error));
     report->connector = command_text(cmd, TEXT("mq"));
     report->seq = seq;
-    report->is_former_running = is_former_running && control_keeps_former(w->control);         /* as senders do */
+    report->is_former_running = is_former_running;
     return world_apply(w, cmd);
 }
 

@@ -5,17 +5,8 @@
 #include "coordinator/control/plan.h"
 #include "coordinator/control/snapshot.h"
 
-/* The state of another version of perun, which gets the same commands: functions of `FORMER=libcontrol.so` (tests/process/versions_test.py). */
-struct former {
-    struct control *control;  /* NULL: there is none */
-    int (*apply)(struct control *c, uint64_t index, struct bytes command);
-    void (*snapshot)(const struct control *c, struct bytes_buffer *out);
-    void (*free)(struct control *c);
-};
-
 struct world {
     struct control *control;
-    struct former former;
     struct liveness seen;
     struct plan_policy policy;
     struct rng ids;
@@ -29,12 +20,6 @@ struct world {
 
 void world_init(struct world *w);
 void world_free(struct world *w);
-/* Before anything else: with the version that FORMER names beside it, both with the newest format that both know. */
-void world_meet_former(struct world *w);
-/* Without it from now on, with the newest format. */
-void world_leave_former(struct world *w);
-/* The first line in which the two states differ, as each has it. False: there is none. */
-bool world_differs(const struct world *w, struct text_builder *out);
 void world_pass(struct world *w, uint64_t ms);
 
 /* Encodes, decodes and applies, as the log would; frees cmd. */
