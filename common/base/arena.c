@@ -4,19 +4,27 @@
 
 #define ARENA_BLOCK_BYTES_DEFAULT 8192u
 
+static void free_blocks(struct arena_block *block)
+{
+    while (block != NULL) {
+        struct arena_block *next = block->next;
+        free(block);
+        block = next;
+    }
+}
+
+/* Replaces all unused blocks with a new one, so the arena only grows while all of its blocks are in use.
+ * An outgrown block at least doubles, so a slowly growing request rarely allocates. */
 static struct arena_block *add_block(struct arena *arena, size_t size_bytes)
 {
+    struct arena_block **unused = arena->current == NULL ? &arena->first : &arena->current->next;
     size_t capacity = arena->block_bytes == 0 ? ARENA_BLOCK_BYTES_DEFAULT : arena->block_bytes;
+    if (*unused != NULL) capacity = 2 * (*unused)->capacity;
     capacity = arena_aligned(capacity < size_bytes ? size_bytes : capacity);
+    free_blocks(*unused);
     struct arena_block *block = mem_alloc(sizeof *block + capacity);
     *block = (struct arena_block){ .capacity = capacity };
-    if (arena->current == NULL) {
-        arena->first = block;
-    } else {
-        block->next = arena->current->next;
-        arena->current->next = block;
-    }
-    arena->current = block;
+    arena->current = *unused = block;
     return block;
 }
 
@@ -60,15 +68,6 @@ void arena_reset(struct arena *arena)
 {
     arena->current = arena->first;
     if (arena->first != NULL) arena->first->used = 0;
-}
-
-static void free_blocks(struct arena_block *block)
-{
-    while (block != NULL) {
-        struct arena_block *next = block->next;
-        free(block);
-        block = next;
-    }
 }
 
 void arena_rewind(struct arena *arena, struct arena_mark mark)

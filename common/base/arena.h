@@ -37,7 +37,8 @@ __attribute__((returns_nonnull)) char *arena_strndup(struct arena *arena, const 
 struct text arena_text(struct arena *arena, struct text source);
 /* Of all its blocks, used or not. */
 size_t arena_capacity_bytes(const struct arena *arena);
-/* Everything allocated becomes invalid; the blocks are kept for reuse. */
+/* Everything allocated becomes invalid; the blocks are kept for reuse.
+ * The capacity stays below one default block plus three times the most that was allocated between two resets. */
 void arena_reset(struct arena *arena);
 struct arena_mark {
     struct arena_block *block;

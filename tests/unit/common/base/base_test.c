@@ -77,6 +77,31 @@ TEST(an_arena_reuses_its_blocks_after_a_reset)
     arena_free(&arena);
 }
 
+TEST(an_arena_frees_outgrown_blocks_and_rarely_grows)
+{
+    OWNED(arena) arena = { .block_bytes = 64 };
+    unsigned resizes = 0;
+    for (size_t size = 64; size < 32000; size += 16) {
+        size_t before = arena_capacity_bytes(&arena);
+        for (int i = 0; i < 2; i++) (void)arena_alloc(&arena, size);
+        CHECK(arena_capacity_bytes(&arena) <= 3 * 2 * size);
+        resizes += arena_capacity_bytes(&arena) != before;
+        arena_reset(&arena);
+    }
+    CHECK(resizes < 50);
+}
+
+TEST(an_arena_stays_small_when_a_large_request_changes_position)
+{
+    OWNED(arena) arena = { .block_bytes = 64 };
+    for (int small_count = 100; small_count > 0; small_count--) {
+        for (int i = 0; i < small_count; i++) (void)arena_alloc(&arena, 64);
+        (void)arena_alloc(&arena, 10000);
+        arena_reset(&arena);
+    }
+    CHECK(arena_capacity_bytes(&arena) <= 3 * (100 * 64 + 10000));
+}
+
 TEST(an_arena_gives_back_what_came_behind_a_mark)
 {
     struct arena arena = { .block_bytes = 64 };
