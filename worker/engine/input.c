@@ -327,7 +327,8 @@ static enum scan_status open_array(struct pipeline *p, struct text source)
 __attribute__((noinline)) static void read_other(struct pipeline *p, enum scan_status status, struct text source, struct text payload,
                                                  struct pipeline_result *result)
 {
-    if (status == SCAN_MALFORMED && text_starts_with(source, BYTE_ORDER_MARK)) {
+    /* Skip a byte order mark only at the start of the payload. This also bounds the recursion. */
+    if (status == SCAN_MALFORMED && source.data == payload.data && text_starts_with(source, BYTE_ORDER_MARK)) {
         read_again(p, text_slice(source.data + 3, source.length - 3), payload, result);
         return;
     }
