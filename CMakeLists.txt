@@ -29,6 +29,16 @@ endif()
 add_compile_definitions(_GNU_SOURCE)
 add_compile_options(-iquote ${CMAKE_SOURCE_DIR} -Wall -Wextra -Wpedantic -Wconversion -Wshadow -Wmissing-prototypes -Wstrict-prototypes
                     -Werror -fno-strict-aliasing)
+if(CMAKE_SYSTEM_PROCESSOR STREQUAL x86_64)
+  set(branch_protection -fcf-protection)
+else()
+  # A standby must compute the same results as its primary, so other architectures adopt the behavior of x86-64:
+  # char is signed, and a * b + c is rounded twice.
+  add_compile_options(-fsigned-char -ffp-contract=off)
+endif()
+if(CMAKE_SYSTEM_PROCESSOR STREQUAL aarch64)
+  set(branch_protection -mbranch-protection=standard)
+endif()
 set(debug_info -g1)                     # functions and lines, for stacks and profiles; with variables, too, the compiler takes a third longer
 if(CMAKE_BUILD_TYPE STREQUAL "Debug")
   set(debug_info -g)
@@ -50,7 +60,8 @@ if(PERUN_SANITIZE)
   endif()
 elseif(CMAKE_BUILD_TYPE STREQUAL "Release")
   # Hardening of what users run.
-  add_compile_options(-D_FORTIFY_SOURCE=2 -fstack-protector-strong -fstack-clash-protection -fcf-protection -fPIE -Wformat -Werror=format-security)
+  add_compile_options(-D_FORTIFY_SOURCE=2 -fstack-protector-strong -fstack-clash-protection ${branch_protection} -fPIE
+                      -Wformat -Werror=format-security)
   add_link_options(-pie -Wl,-z,relro,-z,now,-z,noexecstack)
 endif()
 
@@ -59,7 +70,8 @@ find_package(Threads REQUIRED)
 pkg_check_modules(UV REQUIRED IMPORTED_TARGET libuv)
 pkg_check_modules(LWS REQUIRED IMPORTED_TARGET libwebsockets)
 pkg_check_modules(CJSON REQUIRED IMPORTED_TARGET libcjson)
-pkg_check_modules(RAFT REQUIRED IMPORTED_TARGET raft)
+# raft/core_rules.h works around defects of this exact version and accesses its internal state.
+pkg_check_modules(RAFT REQUIRED IMPORTED_TARGET raft=0.15.0)
 pkg_check_modules(YAML REQUIRED IMPORTED_TARGET yaml-0.1)
 pkg_check_modules(CRYPTO REQUIRED IMPORTED_TARGET libcrypto)
 pkg_check_modules(ZLIB REQUIRED IMPORTED_TARGET zlib)
@@ -137,9 +149,11 @@ if(cli_sources)
   set(CPACK_PACKAGING_INSTALL_PREFIX /usr)
   set(CPACK_STRIP_FILES ON)
   set(CPACK_PACKAGE_CONTACT "the perun team")
-  set(CPACK_PACKAGE_FILE_NAME perun_${PROJECT_VERSION}_amd64)
+  set(CPACK_DEBIAN_FILE_NAME DEB-DEFAULT)
   set(CPACK_DEBIAN_PACKAGE_SECTION net)
-  set(CPACK_DEBIAN_PACKAGE_DEPENDS "libc6, libuv1, libwebsockets17, libwebsockets-evlib-uv, libpaho-mqtt1.3, libraft2, libcjson1, libyaml-0-2, libssl3, zlib1g, passwd")
+  set(CPACK_DEBIAN_PACKAGE_DEPENDS "libc6, libuv1, libwebsockets17, libwebsockets-evlib-uv, libpaho-mqtt1.3, libcjson1, libyaml-0-2, libssl3, zlib1g, passwd")
+  # Accept every Debian revision of the required libraft version.
+  string(APPEND CPACK_DEBIAN_PACKAGE_DEPENDS ", libraft2 (>= ${RAFT_VERSION}), libraft2 (<< ${RAFT_VERSION}.1)")
   set(CPACK_DEBIAN_PACKAGE_CONTROL_EXTRA ${CMAKE_SOURCE_DIR}/deploy/debian/postinst ${CMAKE_SOURCE_DIR}/deploy/debian/prerm
       ${CMAKE_SOURCE_DIR}/deploy/debian/postrm ${CMAKE_SOURCE_DIR}/deploy/debian/conffiles)
   include(CPack)

@@ -61,8 +61,10 @@ def make_package(folder, version):
     """Of the binary that is tested."""
     build = pathlib.Path(os.environ.get("PERUN_BINARY") or ROOT / "build/release/perun").parent
     run("cpack", "-G", "DEB", "--config", build / "CPackConfig.cmake", "-B", folder, "-D", f"CPACK_PACKAGE_VERSION={version}",
-        "-D", f"CPACK_PACKAGE_FILE_NAME=perun_{version}", cwd=folder)
-    return folder / f"perun_{version}.deb"
+        cwd=folder)
+    package = folder / f"perun_{version}_{run('dpkg', '--print-architecture').strip()}.deb"
+    assert "libraft2 (>= 0.15.0), libraft2 (<< 0.15.0.1)" in run("dpkg-deb", "--field", package, "Depends")
+    return package
 
 
 @pytest.mark.skipif(not has_engine(), reason="no Docker engine answers")
