@@ -103,6 +103,7 @@
 #define LIMIT_VPL_IMPORTS_NESTED_MAX 8u
 #define LIMIT_VPL_STREAMS_MAX 256u
 #define LIMIT_VPL_OPERATORS_MAX 64u                      /* per stream */
+#define LIMIT_VPL_CHAIN_OPERATORS_MAX 1024u              /* along a chain of streams; each may use over 1 KiB of stack */
 #define LIMIT_VPL_ITEMS_MAX 256u                         /* per list */
 #define LIMIT_VPL_FUNCTIONS_MAX 256u
 #define LIMIT_VPL_CONNECTORS_MAX 32u

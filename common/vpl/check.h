@@ -72,6 +72,7 @@ struct stream_info {          /* index as in ast.streams */
     const struct shape *shape;                /* of what reaches the end; NULL: anything */
     uint64_t *roots;          /* root types (3.3) as a set of type ids; NULL if the stream builds events */
     struct part_list parts;   /* those that were looked up: consumers see them, too */
+    uint32_t chain_operators; /* operators on the longest path from a source to the end of this stream */
 };
 
 struct local {

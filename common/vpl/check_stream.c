@@ -739,6 +739,21 @@ static void check_type_uses(struct checker *c, struct stream_decl *stream)
 
 /* ---- one stream ----------------------------------------------------------------------------------------------------- */
 
+/* The engine passes events downstream by recursion, so the length of a chain of streams determines its stack use. */
+static void check_chain_length(struct checker *c, const struct stream_decl *stream, struct stream_info *info)
+{
+    uint32_t upstream = 0;
+    for (uint32_t i = 0; i < stream->steps.count; i++) {
+        uint32_t source = stream->steps.items[i]->stream;
+        uint32_t count = source == PROGRAM_NONE ? 0 : c->infos[source].chain_operators;
+        if (count > upstream) upstream = count;
+    }
+    info->chain_operators = upstream + stream->ops.count;
+    if (upstream <= LIMIT_VPL_CHAIN_OPERATORS_MAX && info->chain_operators > LIMIT_VPL_CHAIN_OPERATORS_MAX)
+        report(c->front, E094, stream->name.at, front_format(c->front, "at most %u", LIMIT_VPL_CHAIN_OPERATORS_MAX),
+               "program exceeds limit: operators along a chain of streams");
+}
+
 static void check_stream(struct checker *c, uint32_t index)
 {
     struct stream_decl *stream = c->ast->streams.items[index];
@@ -749,6 +764,7 @@ static void check_stream(struct checker *c, uint32_t index)
     check_ops(c, &state);
     check_window_end(c, &state);
     c->infos[index] = (struct stream_info){ .shape = state.scope.shape, .roots = state.is_built ? NULL : state.scope.roots };
+    check_chain_length(c, stream, &c->infos[index]);
     for (uint32_t i = 0; i < state.scope.parts.count; i++)
         if (state.scope.parts.items[i].is_looked_up) PUSH(c->front, &c->infos[index].parts, state.scope.parts.items[i]);
 }
