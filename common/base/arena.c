@@ -1,3 +1,4 @@
+/* A bump allocator over a linked list of blocks. */
 #include "common/base/arena.h"
 
 #include "common/base/mem.h"

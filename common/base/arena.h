@@ -1,4 +1,5 @@
-/* Memory that is freed all at once: per compilation, per batch of events. */
+/* Arena allocator for objects that are freed together, for example after a compilation or a batch of events. Not
+ * thread-safe. Allocation failure aborts the process. */
 #pragma once
 
 #include <stddef.h>
@@ -9,20 +10,20 @@
 
 struct arena_block {
     struct arena_block *next;
-    size_t capacity;          /* a multiple of the alignment */
+    size_t capacity; /* Always a multiple of ARENA_ALIGNMENT. */
     size_t used;
     _Alignas(ARENA_ALIGNMENT) unsigned char data[];
 };
-struct arena {                /* zeroed is empty */
+struct arena { /* A zeroed struct is an empty arena. */
     struct arena_block *first;
     struct arena_block *current;
-    size_t block_bytes;       /* size of new blocks; 0 means 8 KiB */
+    size_t block_bytes; /* Size of new blocks. 0 selects 8 KiB. */
 };
 
 static inline size_t arena_aligned(size_t size_bytes) { return (size_bytes + ARENA_ALIGNMENT - 1) & ~(size_t)(ARENA_ALIGNMENT - 1); }
-/* arena_alloc of what the current block has no room for. */
+/* Slow path of arena_alloc, used when the current block has too little space. */
 __attribute__((returns_nonnull)) void *arena_alloc_behind(struct arena *arena, size_t size_bytes);
-/* Aligned to 16, not zeroed, valid until arena_reset or arena_free. */
+/* Returns uninitialized, 16-byte aligned memory that is valid until arena_reset or arena_free. */
 __attribute__((returns_nonnull)) static inline void *arena_alloc(struct arena *arena, size_t size_bytes)
 {
     struct arena_block *block = arena->current;
@@ -32,13 +33,13 @@ __attribute__((returns_nonnull)) static inline void *arena_alloc(struct arena *a
     return memory;
 }
 __attribute__((returns_nonnull)) void *arena_zalloc(struct arena *arena, size_t size_bytes);
-/* A NUL-terminated copy. */
+/* Returns a NUL-terminated copy of `source`. */
 __attribute__((returns_nonnull)) char *arena_strndup(struct arena *arena, const char *source, size_t length_bytes);
 struct text arena_text(struct arena *arena, struct text source);
-/* Of all its blocks, used or not. */
+/* Returns the total size of all blocks, including unused space. */
 size_t arena_capacity_bytes(const struct arena *arena);
-/* Everything allocated becomes invalid; the blocks are kept for reuse.
- * The capacity stays below one default block plus three times the most that was allocated between two resets. */
+/* Invalidates all allocations and keeps the blocks for reuse. The capacity stays below one default block plus three
+ * times the most that was allocated between two resets. */
 void arena_reset(struct arena *arena);
 struct arena_mark {
     struct arena_block *block;
@@ -48,6 +49,6 @@ static inline struct arena_mark arena_mark(const struct arena *arena)
 {
     return (struct arena_mark){ .block = arena->current, .used = arena->current == NULL ? 0 : arena->current->used };
 }
-/* What was allocated since the mark becomes invalid; its blocks are freed. */
+/* Invalidates all allocations made since `mark` and frees the blocks that follow it. */
 void arena_rewind(struct arena *arena, struct arena_mark mark);
 void arena_free(struct arena *arena);

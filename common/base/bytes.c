@@ -1,8 +1,9 @@
+/* Byte buffers, FNV-1a, CRC-32C and hexadecimal encoding. */
 #include "common/base/bytes.h"
 
 #include "common/base/mem.h"
 
-/* Apart, so that who finds room, as every packet does, saves no registers for it. */
+/* Not inlined, so that the fast path of bytes_buffer_reserve does not have to save registers. */
 __attribute__((noinline)) static uint8_t *buffer_grow(struct bytes_buffer *buffer, size_t length)
 {
     INVARIANT(length <= SIZE_MAX / 4 && buffer->length <= SIZE_MAX / 4);

@@ -1,4 +1,4 @@
-/* Borrowed bytes and an owned, growing buffer of bytes. */
+/* Byte slices, a growable byte buffer, hashes and checksums. Buffers are not thread-safe. */
 #pragma once
 
 #include <stdbool.h>
@@ -6,12 +6,13 @@
 #include <stdint.h>
 #include <string.h>
 
-struct bytes {                /* borrowed unless a header says otherwise; data may be NULL when length is 0 */
+/* A slice that does not own its data, unless documented otherwise. `data` may be NULL if `length` is 0. */
+struct bytes {
     const uint8_t *data;
     size_t length;
 };
 
-struct bytes_buffer {         /* owned; zeroed is empty */
+struct bytes_buffer { /* Owns its data. A zeroed struct is an empty buffer. */
     uint8_t *data;
     size_t length;
     size_t capacity;
@@ -21,7 +22,7 @@ static inline struct bytes bytes_of(const void *data, size_t length)
 {
     return (struct bytes){ .data = data, .length = length };
 }
-/* Reading from the front of `in`, which is left behind them: the next `length` bytes, where they lie or copied. False: there are not as many. */
+/* Consumes `length` bytes from the start of *in and points *out at them. Returns false if *in is too short. */
 static inline bool bytes_cut(struct bytes *in, size_t length, struct bytes *out)
 {
     if (in->length < length) return false;
@@ -29,6 +30,7 @@ static inline bool bytes_cut(struct bytes *in, size_t length, struct bytes *out)
     if (length > 0) *in = bytes_of(in->data + length, in->length - length);
     return true;
 }
+/* Like bytes_cut, but copies the bytes to `out`. */
 static inline bool bytes_take(struct bytes *in, void *out, size_t length)
 {
     struct bytes piece;
@@ -42,15 +44,18 @@ static inline struct bytes bytes_buffer_view(const struct bytes_buffer *buffer)
 }
 
 void bytes_buffer_append(struct bytes_buffer *buffer, const void *data, size_t length);
-/* Room for `length` more bytes behind the content; the caller then adds to buffer->length what it wrote. */
+/* Reserves `length` bytes at the end of the buffer and returns their address. The caller must add the number of bytes
+ * written to buffer->length. */
 uint8_t *bytes_buffer_reserve(struct bytes_buffer *buffer, size_t length);
-/* Removes `length` bytes from the front; what remains moves there. */
+/* Removes the first `length` bytes and moves the remainder to the start. */
 void bytes_buffer_consume(struct bytes_buffer *buffer, size_t length);
 void bytes_buffer_free(struct bytes_buffer *buffer);
-/* FNV-1a, 64 bits (Fowler, Noll, Vo); start with BYTES_HASH_SEED to hash in pieces. Not for untrusted table keys. */
+/* 64-bit FNV-1a hash (Fowler, Noll, Vo). Pass BYTES_HASH_SEED first, and the previous result to continue a hash. Not
+ * resistant to hash flooding with untrusted keys. */
 #define BYTES_HASH_SEED UINT64_C(0xcbf29ce484222325)
 uint64_t bytes_hash(uint64_t seed, const void *data, size_t length);
-/* CRC-32C (Castagnoli; RFC 3720, B.4), of pieces one after the other: start with 0, or with a number that only the writer knows. */
+/* CRC-32C (Castagnoli; RFC 3720, B.4). Pass 0 or a secret salt as the first `crc`, and the previous result to continue
+ * a checksum. */
 uint32_t bytes_crc32c(uint32_t crc, const void *data, size_t length);
-/* 2 * length hexadecimal digits in lower case, and a 0. */
+/* Writes 2 * length lowercase hexadecimal digits and a NUL terminator. */
 void bytes_hex(char *out, const void *data, size_t length);

@@ -1,3 +1,4 @@
+/* Reads the system clocks, and formats and parses timestamps. */
 #include "common/base/clock.h"
 
 #include <stdatomic.h>
@@ -58,7 +59,8 @@ int64_t clock_days_from_civil(int64_t year, unsigned month, unsigned day)
     return era * 146097 + day_of_era - 719468;
 }
 
-static void write_digits(char *at, int count, int64_t value)   /* by hand: every event that is built carries a time */
+/* Avoids snprintf, because a timestamp is formatted for every output event. */
+static void write_digits(char *at, int count, int64_t value)
 {
     for (; count > 0; count--, value /= 10) at[count - 1] = (char)('0' + value % 10);
 }
@@ -69,7 +71,7 @@ void clock_format_rfc3339(int64_t ms, char out[CLOCK_RFC3339_BYTES])
     if (ms > CLOCK_MS_MAX) ms = CLOCK_MS_MAX;
     int64_t days = ms / 86400000 - (ms % 86400000 < 0);
     int64_t rest = ms - days * 86400000;
-    int64_t z = days + 719468;                              /* civil_from_days, the inverse of the above */
+    int64_t z = days + 719468; /* Howard Hinnant's civil_from_days, the inverse of clock_days_from_civil. */
     int64_t era = (z >= 0 ? z : z - 146096) / 146097;
     int64_t doe = z - era * 146097;
     int64_t yoe = (doe - doe / 1460 + doe / 36524 - doe / 146096) / 365;

@@ -1,4 +1,5 @@
-/* The only place that reads clocks, and pure conversions of times. Timers use monotonic time, records wall time. */
+/* System clocks and timestamp conversion. Use monotonic time for timers and wall time for stored records. All functions
+ * are thread-safe. The formatting and parsing functions do not read a clock. */
 #pragma once
 
 #include <stdint.h>
@@ -7,27 +8,29 @@
 
 uint64_t clock_monotonic_ns(void);
 uint64_t clock_monotonic_ms(void);
-uint64_t clock_thread_ns(void);                            /* what this thread has had of a processor */
-uint64_t clock_wall_ms(void);                              /* since 1970-01-01T00:00:00Z */
-/* Wall time for events: it never goes back nor stands still. Where the wall clock was set back it goes on as the monotonic one does, until
- * the process ends or the wall clock is past it. Any thread. */
+uint64_t clock_thread_ns(void); /* CPU time consumed by the calling thread. */
+uint64_t clock_wall_ms(void); /* Milliseconds since the Unix epoch. */
+/* Returns a wall time for events that never decreases or stalls. If the system clock is set back, this time keeps
+ * advancing with the monotonic clock until the system clock overtakes it or the process restarts. */
 uint64_t clock_event_ms(void);
-/* Pure: what that is by these readings. *ahead_ms: the most that the wall clock has been ahead of the monotonic one; INT64_MIN at first. */
+/* Computes clock_event_ms from the given readings. *ahead_ms tracks the largest offset of wall time over monotonic time
+ * and must start as INT64_MIN. */
 uint64_t clock_go_on_ms(int64_t *ahead_ms, uint64_t wall_ms, uint64_t monotonic_ms);
 
-#define CLOCK_RFC3339_BYTES 25                             /* "2026-03-01T10:00:03.123Z" and its NUL */
-#define CLOCK_MS_MIN INT64_C(-62135596800000)              /* year 1 */
-#define CLOCK_MS_MAX INT64_C(253402300799999)              /* end of year 9999 */
+#define CLOCK_RFC3339_BYTES 25 /* Fits "2026-03-01T10:00:03.123Z" and the terminator. */
+#define CLOCK_MS_MIN INT64_C(-62135596800000) /* Start of year 1. */
+#define CLOCK_MS_MAX INT64_C(253402300799999) /* End of year 9999. */
 
-/* Pure. `ms` is clamped to the years 1 to 9999. */
+/* Formats Unix milliseconds as UTC. `ms` is clamped to the years 1 to 9999. */
 void clock_format_rfc3339(int64_t ms, char out[CLOCK_RFC3339_BYTES]);
-/* Pure. Days since 1970-01-01 of a proleptic Gregorian date (Howard Hinnant, days_from_civil). */
+/* Converts a proleptic Gregorian date to days since 1970-01-01, using Howard Hinnant's days_from_civil algorithm. */
 int64_t clock_days_from_civil(int64_t year, unsigned month, unsigned day);
-/* Pure. RFC 3339 date-time, and as data loggers write it: "T", "t" or blank, a fraction of any length (truncated to ms), then "Z", an
- * offset, or nothing, which means `zone_ms`. ERR_PARSE. */
+/* Parses an RFC 3339 timestamp, including variants common in data loggers. The separator may be "T", "t" or a space.
+ * Fractional seconds are truncated to milliseconds. A timestamp without a zone uses the offset `zone_ms`. Returns
+ * ERR_PARSE on invalid input. */
 MUST_CHECK int clock_parse_time(struct text source, int64_t zone_ms, int64_t *ms);
-/* Pure. "Z", "+02:00", "+0200" or "+02": how far a clock there is ahead of UTC. ERR_PARSE. */
+/* Parses a UTC offset such as "Z", "+02:00", "+0200" or "+02". Returns ERR_PARSE on invalid input. */
 MUST_CHECK int clock_parse_zone(struct text source, int64_t *zone_ms);
-/* Pure. A literal of VPL, taken from the front of *source: a date, or date-time in RFC 3339. A sign behind it belongs to it only in front of
- * "hh:mm". ERR_PARSE: then *source begins at or behind what is wrong. */
+/* Consumes a VPL timestamp literal (an RFC 3339 date or date-time) from the start of *source. A following sign is part
+ * of the literal only if "hh:mm" comes after it. On ERR_PARSE, *source starts at or just after the error. */
 MUST_CHECK int clock_take_time(struct text *source, int64_t *ms);

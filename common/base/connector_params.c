@@ -1,3 +1,4 @@
+/* Validates and masks connector parameters according to connector_params.def. */
 #include "common/base/connector_params.h"
 
 #include "common/base/topic.h"
@@ -13,7 +14,7 @@ bool connector_has_rules(struct text type)
 {
     for (size_t i = 0; i < ARRAY_COUNT(rules); i++)
         if (text_is(type, rules[i].type)) return true;
-    return text_is(type, "console");                      /* it has none */
+    return text_is(type, "console"); /* The console connector has no parameters. */
 }
 
 const struct connector_rule *connector_rule_find(struct text type, struct text name)
@@ -38,7 +39,7 @@ struct nearest connector_rule_nearest(struct text type, struct text name)
     return nearest;
 }
 
-/* ---- values --------------------------------------------------------------------------------------------------------- */
+/* ---- individual values ---- */
 
 static bool is_number(struct text value, uint64_t min, uint64_t max)
 {
@@ -46,7 +47,7 @@ static bool is_number(struct text value, uint64_t min, uint64_t max)
     return text_parse_u64(value, max, &number) == 0 && number >= min;
 }
 
-/* "POST, PUT or PATCH": one of the words but "or". */
+/* True if `value` is one of the choices in a phrase such as "POST, PUT or PATCH". */
 static bool is_choice(struct text value, struct text words)
 {
     struct text word;
@@ -69,7 +70,8 @@ static bool is_relative_path(struct text value)
     return true;
 }
 
-/* Without scheme and port: one colon alone is in no IPv6 address. */
+/* True for a host without a scheme or port. A single colon indicates a port, because an IPv6 address has at least
+ * two. */
 static bool is_host(struct text value)
 {
     const char *colon = value.length == 0 ? NULL : memchr(value.data, ':', value.length);
@@ -97,7 +99,7 @@ static struct url_facts url_look(struct text value, enum url_use use)
     return facts;
 }
 
-/* Only the worker can read it. */
+/* A reference names an environment variable or a file, and is resolved on the worker. */
 static bool is_reference(struct text value)
 {
     return text_starts_with(value, "env:") || text_starts_with(value, "file:");
@@ -112,8 +114,8 @@ static bool may_refer(const struct connector_rule *rule)
 const char *connector_reference_problem(const struct connector_rule *rule, struct text value)
 {
     bool is_other = text_starts_with(value, "env:") && !text_starts_with(value, "env:" CONNECTOR_VARIABLE);
-    if (is_reference(value) && !may_refer(rule)) return "written out: env: and file: are for secrets, users, URLs and certificate files";
-    return is_other ? "env:" CONNECTOR_VARIABLE " and more: workers read no other variable" : NULL;
+    if (is_reference(value) && !may_refer(rule)) return "a literal value (env: and file: are allowed only for secrets, user names, URLs and certificate files)";
+    return is_other ? "env:" CONNECTOR_VARIABLE "<NAME> (workers read only variables with this prefix)" : NULL;
 }
 
 bool connector_rule_allows(const struct connector_rule *rule, struct text value)
@@ -133,7 +135,7 @@ bool connector_rule_allows(const struct connector_rule *rule, struct text value)
     UNREACHABLE();
 }
 
-/* ---- all of them together ------------------------------------------------------------------------------------------- */
+/* ---- combinations of parameters ---- */
 
 static bool has(const struct connector_given *given, const char *name)
 {
@@ -155,16 +157,17 @@ static bool clash(struct connector_clash *out, const char *name, const char *exp
     return true;
 }
 
-/* TLS that is asked for and denied: who wrote both must not find a password in clear on the wire. */
+/* Rejects tls=false together with parameters that imply TLS. Otherwise a password could be sent unencrypted by
+ * mistake. */
 static bool has_tls_clash(const struct connector_given *given, bool has_tls_url, struct connector_clash *out)
 {
     static const char *const files[] = { "ca_file", "ca", "cert_file", "key_file" };
     struct text tls;
     bool is_off = given->get(given->self, "tls", &tls)
                   && (text_equal_ignore_case(tls, TEXT("false")) || text_equal_ignore_case(tls, TEXT("no")) || text_is(tls, "0"));
-    if (is_off && has_tls_url) return clash(out, "tls", "true or left out: the URL asks for TLS");
+    if (is_off && has_tls_url) return clash(out, "tls", "true or omitted when the URL uses TLS");
     for (size_t i = 0; is_off && i < ARRAY_COUNT(files); i++)
-        if (has(given, files[i])) return clash(out, "tls", "true or left out: a certificate file asks for TLS");
+        if (has(given, files[i])) return clash(out, "tls", "true or omitted when a certificate file is set");
     return false;
 }
 
@@ -173,10 +176,10 @@ static bool has_broker_clash(const struct connector_given *given, struct connect
     struct text url, client;
     bool has_url = given->get(given->self, "url", &url);
     struct url_facts facts = has_url ? url_look(url, USE_BROKER) : (struct url_facts){ 0 };
-    if (has_url && has(given, "host")) return clash(out, "host", "left out: the URL names the host");
-    if (has_url && has(given, "port")) return clash(out, "port", "written in the URL: mqtt://host:port");
+    if (has_url && has(given, "host")) return clash(out, "host", "omitted when url is set");
+    if (has_url && has(given, "port")) return clash(out, "port", "specified in the URL, as in mqtt://host:port");
     bool is_paho = given->get(given->self, "client", &client) && (text_is(client, "paho") || is_reference(client));
-    if ((facts.is_websocket || has(given, "websocket")) && !is_paho) return clash(out, "client", "paho for a broker behind a WebSocket");
+    if ((facts.is_websocket || has(given, "websocket")) && !is_paho) return clash(out, "client", "paho when connecting to the broker over WebSocket");
     return has_tls_clash(given, facts.is_tls, out);
 }
 
@@ -185,17 +188,18 @@ bool connector_rules_clash(struct text type, const struct connector_given *given
     struct text url;
     if (text_is(type, "mqtt")) return has_broker_clash(given, out);
     if (!text_is(type, "http") || !has(given, "ca_file") || !given->get(given->self, "url", &url) || is_reference(url)) return false;
-    return !url_look(url, USE_SERVER).is_tls && clash(out, "url", "an https URL: a certificate file asks for TLS");
+    return !url_look(url, USE_SERVER).is_tls && clash(out, "url", "an https URL when ca_file is set");
 }
 
-/* ---- secrets -------------------------------------------------------------------------------------------------------- */
+/* ---- masking secrets ---- */
 
 void connector_param_append_shown(struct text_builder *out, struct text type, struct text name, struct text value)
 {
     const struct connector_rule *rule = connector_rule_find(type, name);
     if (is_reference(value)) text_append(out, value);
     else if (rule == NULL || rule->value == CONNECTOR_SECRET) text_append_cstr(out, CONNECTOR_MASK);
-    else if (text_starts_with(value, "/") && rule->value != CONNECTOR_PATH) text_append(out, value);      /* a topic or a file */
+    /* A topic or file name, which needs no masking. */
+    else if (text_starts_with(value, "/") && rule->value != CONNECTOR_PATH) text_append(out, value);
     else url_append_masked(out, value);
 }
 

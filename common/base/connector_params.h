@@ -1,22 +1,24 @@
-/* What connectors take as parameters, which values, and what of them may be shown. One table (connector_params.def) for everyone. Pure. */
+/* Validates connector parameters and masks their secrets. The compiler, coordinators and workers all use the rules in
+ * connector_params.def. The functions do no I/O and are thread-safe. */
 #pragma once
 
 #include "common/base/nearest.h"
 
 #define CONNECTOR_MASK "***"
 
-struct named_text {           /* a parameter, or a label; borrowed */
+struct named_text { /* A parameter or label. The strings are borrowed. */
     const char *name;
     const char *value;
 };
-struct connector_def {        /* a connector as it is declared, borrowed; "env:NAME" and "file:NAME" are resolved where it is used */
+/* A connector declaration with borrowed strings. References ("env:NAME", "file:NAME") are not yet resolved. */
+struct connector_def {
     const char *name;
-    const char *type;                    /* "mqtt", "console", "file", "http" */
-    const struct named_text *params;     /* in full, secrets too */
+    const char *type; /* "mqtt", "console", "file" or "http". */
+    const struct named_text *params; /* Includes unmasked secrets. */
     uint32_t params_count;
 };
 
-#define CONNECTOR_VARIABLE "PERUN_SECRET_"          /* names of variables that workers read for parameters begin so */
+#define CONNECTOR_VARIABLE "PERUN_SECRET_" /* Parameters may reference only environment variables with this prefix. */
 
 enum connector_value { CONNECTOR_TEXT, CONNECTOR_SECRET, CONNECTOR_USER, CONNECTOR_FILE, CONNECTOR_NUMBER, CONNECTOR_CHOICE, CONNECTOR_PATH, CONNECTOR_RELATIVE,
                        CONNECTOR_HOST, CONNECTOR_TOPIC, CONNECTOR_URL, CONNECTOR_BROKER };
@@ -25,33 +27,40 @@ struct connector_rule {
     const char *type, *name;
     enum connector_value value;
     uint64_t min, max;
-    const char *expected;     /* in words; of a choice: its words */
+    /* Describes valid values in error messages. For CONNECTOR_CHOICE, it also defines the choices. */
+    const char *expected;
 };
 
-bool connector_has_rules(struct text type);               /* a type whose parameters are known */
-const struct connector_rule *connector_rule_find(struct text type, struct text name);         /* NULL: it has no such parameter */
-bool connector_param_is_file(struct text name);           /* its value is the name of a file, whatever the type */
+bool connector_has_rules(struct text type); /* True if `type` is a known connector type. */
+/* Returns the rule for a parameter, or NULL if the connector type has no such parameter. */
+const struct connector_rule *connector_rule_find(struct text type, struct text name);
+bool connector_param_is_file(struct text name); /* True if this parameter holds a file name in any connector type. */
 struct nearest connector_rule_nearest(struct text type, struct text name);
-/* References ("env:PERUN_SECRET_X", "file:NAME") are resolved on the worker, so any is allowed. */
+/* True if `value` satisfies the rule. References ("env:PERUN_SECRET_X", "file:NAME") always pass, because only the
+ * worker can resolve them. */
 bool connector_rule_allows(const struct connector_rule *rule, struct text value);
-/* What it must be instead, in words, if it is a reference where none may be, or to a variable that workers do not read; else NULL. What such a
- * parameter names would be seen: addresses, topics and client ids stand in errors, events and logs. */
+/* Checks whether `value` is a forbidden reference. Returns a description of the expected value, or NULL if there is no
+ * problem. Parameters such as hosts, topics and client ids cannot be references, because their values appear in errors,
+ * events and logs. */
 const char *connector_reference_problem(const struct connector_rule *rule, struct text value);
 
-/* The parameters of one connector, in whatever list the caller has them. */
+/* Gives access to the parameters of one connector, regardless of how the caller stores them. */
 struct connector_given {
     const void *self;
-    bool (*get)(const void *self, const char *name, struct text *value);      /* false: it is not given */
+    /* Returns false if the parameter is not set. */
+    bool (*get)(const void *self, const char *name, struct text *value);
 };
-/* The parameter without which it cannot work, or NULL. */
+/* Returns the name of a missing required parameter, or NULL. */
 const char *connector_rules_missing(struct text type, const struct connector_given *given);
-/* Parameters that are right each for itself and contradict each other: `name` must be `expected`. Nobody has to guess which one counts. */
+/* A conflict between parameters that are individually valid. It is reported as "`name` must be `expected`" instead of
+ * letting one parameter silently win. */
 struct connector_clash {
     const char *name, *expected;
 };
 bool connector_rules_clash(struct text type, const struct connector_given *given, struct connector_clash *out);
 
-/* Appends the value as it may be shown: secrets, and parameters that nobody knows, as "***"; the password in a URL too. References are none. */
+/* Appends a value for display. Secrets, unknown parameters and credentials in URLs are replaced with "***". References
+ * are not secret and are shown unchanged. */
 void connector_param_append_shown(struct text_builder *out, struct text type, struct text name, struct text value);
-/* Is it a shown value, which stands for the one that is stored? */
+/* True if `value` contains a mask in place of a stored secret. */
 bool connector_param_is_masked(struct text value);

@@ -1,3 +1,4 @@
+/* Collects and sorts diagnostics. */
 #include "common/base/diag.h"
 
 #include <stdio.h>
@@ -33,7 +34,8 @@ static bool is_after(const struct diag *a, const struct diag *b)
 
 void diag_list_finish(struct diag_list *list, uint32_t count_max)
 {
-    for (uint32_t i = 1; i < list->count; i++) {            /* insertion sort: stable, and the list is nearly sorted */
+    /* Insertion sort is stable, and fast here because the list is nearly sorted. */
+    for (uint32_t i = 1; i < list->count; i++) {
         struct diag item = list->items[i];
         uint32_t at = i;
         for (; at > 0 && is_after(&list->items[at - 1], &item); at--) list->items[at] = list->items[at - 1];

@@ -1,4 +1,4 @@
-/* Files that the assembler copies into the binary. */
+/* Embeds files in the binary with the assembler's .incbin directive. EMBEDDED returns the content as a struct text. */
 #pragma once
 
 #include "common/base/text.h"

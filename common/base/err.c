@@ -1,3 +1,4 @@
+/* Names and descriptions of error codes. */
 #include "common/base/err.h"
 
 static const char *const err_texts[ERR_POSITION_COUNT] = {

@@ -1,4 +1,4 @@
-/* The error codes of perun's own functions: 0 or a negative enum err. The list is err.def. */
+/* Error codes. Functions return 0 on success or a negative enum err. The codes are listed in err.def. */
 #pragma once
 
 #include "common/base/macros.h"
@@ -18,7 +18,7 @@ enum err {
 #undef X
 };
 
-/* A sentence fragment for any code, known or not; static storage. */
+/* Returns a short, static description of an error code. Unknown codes are accepted. */
 const char *err_text(int code);
-/* "ERR_TIMEOUT"; static storage. */
+/* Returns the name of an error code, such as "ERR_TIMEOUT", as a static string. */
 const char *err_name(int code);

@@ -1,3 +1,4 @@
+/* Parses outcome names and aggregates the reasons why inputs were stopped. */
 #include "common/base/fate.h"
 
 #include <inttypes.h>

@@ -1,30 +1,32 @@
-/* What becomes of an input, as people are told it. Counters call all "passed" that an operator has taken in; who looks learns whether it came out, is
- * held, or gave a result that was stopped. */
+/* The outcome of an input, as shown in traces and simulations. Pipeline counters report every input that an operator
+ * accepted as "passed". Outcomes also distinguish whether the input produced an output, was buffered, or produced a
+ * result that was filtered out later. */
 #pragma once
 
 #include "common/base/map.h"
 #include "common/base/text.h"
 
 enum fate { FATE_OUT, FATE_NO, FATE_SKIP, FATE_HELD, FATE_REJECTED, FATE_FAILED, FATES };
-extern const char *const fate_names[FATES];                  /* of the API */
-extern const char *const fate_words[FATES + 1];              /* for people; FATES: it cannot be told */
+extern const char *const fate_names[FATES]; /* Names used in the API. */
+extern const char *const fate_words[FATES + 1]; /* Display labels. The extra entry at OUTCOME_COUNT means "unknown". */
 
-#define FATE_LIST "out, no, skip, held, rejected and failed, with commas between them"
+#define FATE_LIST "out, no, skip, held, rejected and failed (comma-separated)"
 
-/* By its name or its word; FATES: there is none. */
+/* Looks up an outcome by API name or display label. Returns OUTCOME_COUNT if none matches. */
 enum fate fate_find(struct text name);
-/* "no,skip": a bit for each. False: one is no fate. */
+/* Parses a list such as "no,skip" into a bit mask. Returns false if a name is unknown. */
 bool fate_parse_list(struct text list, uint32_t *out);
 
-struct fate_reason {                                         /* why so many inputs went no further */
+struct fate_reason { /* Aggregates the inputs that were stopped for the same reason. */
     enum fate fate;
-    uint64_t line;                                           /* 0: at no operator */
+    uint64_t line; /* Source line of the operator, or 0 if no operator was involved. */
     const char *text;
-    const char *field;                                       /* the first one that it read */
-    uint64_t count, numbers;                                 /* how often that was a number, */
-    double low, high;                                        /* from and to */
+    const char *field; /* The first field that the condition read. */
+    uint64_t count, numbers; /* Number of inputs, and how many of them had a numeric value in `field`. */
+    double low, high; /* Range of the numeric values of `field`. */
 };
 
-/* Adds a copy of *more to `reasons`, a map to struct fate_reason: those of the same fate, line and text become one. */
+/* Merges a copy of *more into `reasons`, a map of struct outcome_reason. Entries with the same outcome, line and text
+ * are combined. */
 void fate_reasons_add(struct map *reasons, const struct fate_reason *more);
-void fate_reasons_free(struct map *reasons);                 /* it is empty again */
+void fate_reasons_free(struct map *reasons); /* Frees all entries and leaves the map empty. */

@@ -1,3 +1,4 @@
+/* Size-limited file reads and atomic file replacement. */
 #include "common/base/file.h"
 
 #include <errno.h>

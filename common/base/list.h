@@ -1,10 +1,11 @@
-/* Intrusive doubly linked list: the node lives in the element (container_of gets it back). */
+/* Intrusive circular doubly linked list. Embed a node in each element and use container_of to get the element. Not
+ * thread-safe. */
 #pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
 
-struct list {                 /* the head, or a node inside an element */
+struct list { /* Serves both as the list head and as the node in an element. */
     struct list *next;
     struct list *previous;
 };
@@ -29,12 +30,12 @@ static inline void list_append(struct list *head, struct list *node)
 {
     list_insert_before(head, node);
 }
-static inline void list_remove(struct list *node)         /* also fine for a node that is in no list but was list_init'ed */
+static inline void list_remove(struct list *node) /* Also safe for an initialized node that is not in any list. */
 {
     node->previous->next = node->next;
     node->next->previous = node->previous;
     list_init(node);
 }
-/* The body may remove `node`. */
+/* Iterates over a list. The loop body may remove `node`. */
 #define LIST_EACH(node, head) \
     for (struct list *node = (head)->next, *node##_next = node->next; node != (head); node = node##_next, node##_next = node->next)

@@ -1,3 +1,4 @@
+/* Formats log events as text or JSON lines. */
 #include "common/base/log.h"
 
 #include <stdio.h>
@@ -43,7 +44,7 @@ bool log_is_on(enum log_level level)
     return level <= settings.level;
 }
 
-/* Appends `source` as JSON string content; stops when `out` is nearly full. */
+/* Appends `source` with JSON escaping, truncating it if `out` is nearly full. */
 static size_t escape_json(char *out, size_t at, size_t size, const char *source, size_t length)
 {
     for (size_t i = 0; i < length && at + TEXT_ESCAPED_BYTES < size;) {
@@ -57,7 +58,7 @@ static size_t escape_json(char *out, size_t at, size_t size, const char *source,
     return at;
 }
 
-/* Splits `key=value key="quoted value"` into members of a JSON object; quoted values are JSON strings already. */
+/* Converts `key=value key="quoted value"` pairs to JSON fields. Quoted values are already valid JSON strings. */
 static size_t fields_to_json(char *out, size_t at, size_t size, const char *fields)
 {
     while (*fields != '\0' && at + 64 < size) {
@@ -85,7 +86,8 @@ static size_t fields_to_json(char *out, size_t at, size_t size, const char *fiel
     return at;
 }
 
-/* Takes "rest of the sentence\tkey=value" apart: *rest_length bytes belong to the sentence, the pairs are returned. */
+/* Splits "message suffix\tkey=value" at the tab. Returns the pairs and sets *suffix_length to the length of the
+ * suffix. */
 static const char *split_rest(const char *fields, size_t *rest_length)
 {
     const char *tab = strchr(fields, '\t');
@@ -114,7 +116,7 @@ static void write_line(enum log_level level, enum event event, const char *all)
         line[length++] = '}';
     }
     line[length++] = '\n';
-    (void)!file_write(settings.fd, line, length);           /* a log that cannot be written must not stop the process */
+    (void)!file_write(settings.fd, line, length); /* A logging failure must not stop the process. */
 }
 
 void log_event(enum event event, const char *format, ...)

@@ -1,5 +1,5 @@
-/* Structured log: one event of events.def per line, on standard output (daemons) or standard error (local commands).
- * Process-wide by design: the one sink. Safe from any thread; a line is written with one write(2). */
+/* Process-wide structured logging. Each line is one event from events.def. Daemons log to standard output, and local
+ * commands log to standard error. Any thread may log, because each line is written with a single write(2). */
 #pragma once
 
 #include <stdbool.h>
@@ -18,21 +18,22 @@ enum event {
 
 struct log_options {
     enum log_format format;
-    enum log_level level;     /* this one and the more severe ones are written */
-    const char *node;         /* copied; "c1", the worker id, "-" */
-    int fd;                   /* borrowed; 1 or 2 */
+    enum log_level level; /* The least severe level that is logged. */
+    const char *node; /* Node name in each line, such as "c1" or the worker id. Copied. */
+    int fd; /* Standard output or standard error. The logger never closes it. */
 };
 
 void log_configure(const struct log_options *options);
 bool log_is_on(enum log_level level);
-/* `format` yields `key=value` pairs separated by blanks; a value with blanks, quotes, "=" or control characters must be given
- * through log_quote. "" for no pairs. What stands before a tab completes the sentence: "'w-7' at http://c1\tkey=value". */
+/* Logs an event. `format` must produce zero or more space-separated `key=value` pairs. Pass values through log_quote if
+ * they may contain spaces, quotes, "=" or control characters. Text before a tab is appended to the event's message, as
+ * in "'w-7' at http://c1\tkey=value". */
 void log_event(enum event event, const char *format, ...) PRINTF_LIKE(2, 3);
-/* Like log_event with another level than the event's own. */
+/* Like log_event, but overrides the event's level. */
 void log_event_at(enum log_level level, enum event event, const char *format, ...) PRINTF_LIKE(3, 4);
-/* `value` as one token: itself if plain, else in double quotes with escapes; at most 511 bytes. Borrowed from a per-thread
- * ring of 4: use at once, at most 4 in one call. NULL is "-". */
+/* Quotes and escapes `value` if necessary, truncating it to 511 bytes. NULL becomes "-". The result may be one of four
+ * rotating per-thread buffers, so use it immediately and at most four times per log call. */
 const char *log_quote(const char *value);
-/* "error", "warn", "info", "debug"; false if unknown. */
+/* Parses "error", "warn", "info" or "debug". Returns false for any other name. */
 bool log_level_parse(const char *name, enum log_level *out);
 bool log_format_parse(const char *name, enum log_format *out);

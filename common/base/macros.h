@@ -1,4 +1,4 @@
-/* Compiler idioms used everywhere. */
+/* Compiler attributes, assertions and other general-purpose macros. */
 #pragma once
 
 #include <stddef.h>
@@ -8,20 +8,22 @@
 #define MUST_CHECK __attribute__((warn_unused_result))
 #define PRINTF_LIKE(format_at, args_at) __attribute__((format(printf, format_at, args_at)))
 #define UNUSED __attribute__((unused))
-/* Only where every event passes: the usual way is laid out straight, and each jump that it does not take saves a cycle or two. */
+/* Branch prediction hints. They save only a cycle or two, so use them only in code that runs for every event. */
 #define LIKELY(condition) __builtin_expect(!!(condition), 1)
 #define UNLIKELY(condition) __builtin_expect(!!(condition), 0)
 
-/* A variable that gives back by itself what it holds, however its block is left: `OWNED(text_builder) why = { 0 };` ends in text_builder_free(&why).
- * Always initialised, and never for what is handed on by copying the struct. */
+/* Declares a variable that is freed automatically when it goes out of scope. For example, `OWNED(text_builder) why = {
+ * 0 };` calls text_builder_free(&why). Always initialize the variable. Do not use OWNED if ownership is transferred by
+ * copying the struct. */
 #define OWNED(type) __attribute__((cleanup(type##_free))) struct type
 
 #define ARRAY_COUNT(a) (sizeof(a) / sizeof((a)[0]))
 
-/* The struct that holds `member` at `pointer`. */
+/* Returns the enclosing struct, given a pointer to its field `member`. */
 #define container_of(pointer, type, member) ((type *)(void *)((char *)(pointer) - offsetof(type, member)))
 
-/* An invariant of ours: stays on in release builds, because Raft survives a dead node but not a wrong one. */
+/* An assertion that is also active in release builds, because Raft tolerates a crashed node but not a node with corrupt
+ * state. */
 #define INVARIANT(condition) \
     do { \
         if (!(condition)) panic_at(__FILE__, __LINE__, #condition); \
@@ -29,6 +31,6 @@
 
 #define UNREACHABLE() panic_at(__FILE__, __LINE__, "unreachable")
 
-/* 128 bits: for what leaves 64 on the way to an exact result. */
+/* 128-bit integers for intermediate results that could overflow 64 bits. */
 __extension__ typedef __int128 int128;
 __extension__ typedef unsigned __int128 uint128;

@@ -1,5 +1,5 @@
-/* Open addressing over an array of 32-bit indexes into a dense array of entries: lookups touch one cache line of slots,
- * iteration is a walk over the entries in insertion order. */
+/* The map uses open addressing with linear probing. Slots hold 32-bit indexes into a dense array of entries. A lookup
+ * usually touches one cache line of slots, and iteration scans the entries in insertion order. */
 #include "common/base/map.h"
 
 #include "common/base/bytes.h"
@@ -84,7 +84,7 @@ void *map_remove(struct map *map, struct text key)
     struct map_entry *entry = &map->entries[map->slots[slot] - 1];
     void *value = entry->value;
     free(entry->key);
-    entry->key = NULL;            /* the slot stays taken until the next rebuild, so that probes go on past it */
+    entry->key = NULL; /* The slot remains as a tombstone until the next rebuild, so that probing continues past it. */
     entry->value = NULL;
     map->count--;
     return value;

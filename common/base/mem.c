@@ -1,3 +1,4 @@
+/* Allocation wrappers that abort on failure, and huge page support. */
 #include "common/base/mem.h"
 
 #include <malloc.h>
@@ -7,7 +8,7 @@
 #include <sys/mman.h>
 
 #ifndef MADV_COLLAPSE
-#define MADV_COLLAPSE 25                 /* Linux 6.1; older ones refuse it */
+#define MADV_COLLAPSE 25 /* Added in Linux 6.1. Older kernels reject it. */
 #endif
 
 static void *checked(void *memory)
@@ -26,7 +27,8 @@ void *mem_zalloc(size_t size_bytes)
     return checked(calloc(1, size_bytes == 0 ? 1 : size_bytes));
 }
 
-/* Those that lie wholly within. A large table is read at random: with small pages each time their addresses have to be looked up, too. */
+/* Requests huge pages for the aligned part of an allocation. This reduces TLB misses in large, randomly accessed
+ * tables. */
 static void use_huge_pages(uintptr_t memory, size_t size_bytes)
 {
     uintptr_t first = (memory + MEM_HUGE_PAGE_BYTES - 1) / MEM_HUGE_PAGE_BYTES, end = (memory + size_bytes) / MEM_HUGE_PAGE_BYTES;
@@ -77,7 +79,7 @@ void mem_trim(void)
     (void)malloc_trim(0);
 }
 
-/* The kernel would do it even where its administrator wants none. */
+/* MADV_COLLAPSE ignores the system's transparent huge page setting, so check the setting explicitly. */
 static bool are_huge_pages_wanted(void)
 {
     char setting[64];

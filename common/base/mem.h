@@ -1,4 +1,5 @@
-/* Memory that is never NULL: out of memory aborts, because no caller could go on in a defined state. */
+/* Thread-safe heap allocation that never returns NULL. Running out of memory aborts the process, because callers could
+ * not recover to a consistent state. Release memory with free(). */
 #pragma once
 
 #include <stddef.h>
@@ -9,19 +10,21 @@
 
 __attribute__((malloc, returns_nonnull)) void *mem_alloc(size_t size_bytes);
 __attribute__((malloc, returns_nonnull)) void *mem_zalloc(size_t size_bytes);
-/* Array of `count` elements of `size_bytes`; aborts when the product overflows. Zeroed. */
+/* Allocates a zeroed array of `count` elements. Aborts if the total size overflows. */
 __attribute__((malloc, returns_nonnull)) void *mem_zalloc_array(size_t count, size_t size_bytes);
-/* Grows or shrinks `old` (may be NULL) to `count` elements; new elements are not zeroed. */
+/* Resizes `old`, which may be NULL, to `count` elements. New elements are uninitialized. */
 __attribute__((returns_nonnull)) void *mem_realloc_array(void *old, size_t count, size_t size_bytes);
-/* A NUL-terminated copy; the caller owns it. */
+/* Returns a NUL-terminated copy that the caller owns. */
 __attribute__((malloc, returns_nonnull)) char *mem_strndup(const char *source, size_t length_bytes);
 __attribute__((malloc, returns_nonnull)) char *mem_strdup(const char *source);
-/* free(*at); *at = NULL */
+/* Frees *at and sets it to NULL. */
 void mem_free_at(char **at);
-/* Replaces *at by a copy of `source` (NULL allowed: *at becomes NULL). */
+/* Frees *at and replaces it with a copy of `source`, or with NULL if `source` is NULL. */
 void mem_replace(char **at, const char *source);
-/* Much was freed: gives back to the system the pages that nothing lies on. Takes milliseconds. */
+/* Returns unused heap pages to the operating system. This takes milliseconds, so call it only after freeing a lot of
+ * memory. */
 void mem_trim(void);
 #define MEM_HUGE_PAGE_BYTES (2u << 20)
-/* The small pages of an address / MEM_HUGE_PAGE_BYTES become one, if the system can. That copies them; afterwards they are faster to read at random. */
+/* Asks the kernel to collapse a region into one huge page, which copies the data but speeds up random access. `number`
+ * is the address divided by MEM_HUGE_PAGE_BYTES. Failure is ignored. */
 void mem_make_huge_page(uintptr_t number);

@@ -1,3 +1,4 @@
+/* The metrics registry, its Prometheus output and the standard process metrics. */
 #include "common/base/metrics.h"
 
 #include <dirent.h>
@@ -21,25 +22,26 @@ static const unsigned bucket_counts[2] = { [METRIC_BUCKETS_A] = 9, [METRIC_BUCKE
 
 struct family;
 
-struct metric {                             /* a worker has two dozen for each pipeline: kept small */
+struct metric { /* Keep this struct small, because a worker has about 24 series per pipeline. */
     uint8_t kind;                           /* enum metric_kind */
     uint8_t buckets;                        /* enum metric_buckets */
     uint32_t holders;
-    const char *labels;                     /* the key in family->series */
+    const char *labels; /* Points to this series' key in family->series. */
     struct family *family;
-    _Atomic uint64_t count;                 /* counters, as far as they are added to; observations of histograms */
-    _Atomic uint64_t bits;                  /* the double that was set; histograms: the sum */
-    _Atomic uint64_t histogram[];           /* BUCKETS_MAX, of histograms only */
+    _Atomic uint64_t count; /* Total from metric_add, or the number of observations in a histogram. */
+    /* Bit pattern of a double that holds the value from metric_set, or the sum of a histogram. */
+    _Atomic uint64_t bits;
+    _Atomic uint64_t histogram[]; /* BUCKETS_MAX bucket counts, allocated only for histograms. */
 };
 
 struct family {
     char *help;
     enum metric_kind kind;
-    struct map series;                      /* labels -> struct metric */
+    struct map series; /* Maps labels to struct metric. */
 };
 
 struct metrics {
-    struct map families;                    /* name -> struct family */
+    struct map families; /* Maps a metric name to struct family. */
 };
 
 struct metrics *metrics_new(void)
@@ -240,7 +242,7 @@ static double open_fds(void)
 {
     DIR *directory = opendir("/proc/self/fd");
     if (directory == NULL) return 0;
-    double count = -3;                                      /* ".", ".." and the directory itself */
+    double count = -3; /* Exclude ".", ".." and the descriptor used for this listing. */
     while (readdir(directory) != NULL) count++;
     closedir(directory);
     return count;
@@ -248,7 +250,7 @@ static double open_fds(void)
 
 static double process_start_seconds(void)
 {
-    static double started;                                  /* constant for the process, computed once */
+    static double started;
     if (started > 0) return started;
     struct timespec boot, wall;
     unsigned long long ticks = 0;
@@ -270,6 +272,6 @@ void metrics_collect_process(struct metrics *metrics)
     metric_set(metrics_gauge(metrics, "process_resident_memory_bytes", "Resident memory.", ""), resident_bytes());
     metric_set(metrics_counter(metrics, "process_cpu_seconds_total", "CPU time used.", ""), cpu_s);
     metric_set(metrics_gauge(metrics, "process_open_fds", "Open file descriptors.", ""), open_fds());
-    metric_set(metrics_gauge(metrics, "process_max_fds", "Limit of open file descriptors.", ""), (double)limit.rlim_cur);
-    metric_set(metrics_gauge(metrics, "process_start_time_seconds", "Start of the process since 1970.", ""), process_start_seconds());
+    metric_set(metrics_gauge(metrics, "process_max_fds", "Maximum number of open file descriptors.", ""), (double)limit.rlim_cur);
+    metric_set(metrics_gauge(metrics, "process_start_time_seconds", "Start time of the process in seconds since the Unix epoch.", ""), process_start_seconds());
 }

@@ -1,9 +1,10 @@
+/* Edit distance search for spelling suggestions. */
 #include "common/base/nearest.h"
 
 #include "common/base/limits.h"
 
 #define FAR 3u
-#define BAND 2u               /* cells this far from the diagonal can still be within the distance looked for */
+#define BAND 2u /* Only cells this close to the diagonal can be within the maximum distance. */
 
 struct nearest nearest_start(struct text wanted)
 {
@@ -15,8 +16,8 @@ static uint32_t min_of(uint32_t a, uint32_t b)
     return a < b ? a : b;
 }
 
-/* Optimal string alignment with three rows, of which only the band around the diagonal is computed: the rest is too far anyway.
- * *work grows by the cells. */
+/* Computes the optimal string alignment distance with three rolling rows, restricted to a band around the diagonal.
+ * Adds the number of computed cells to *work. */
 static uint32_t distance_of(struct text a, struct text b, uint32_t *work)
 {
     uint32_t rows[3][LIMIT_VPL_IDENTIFIER_BYTES_MAX + 2];

@@ -1,3 +1,4 @@
+/* Reads options from flags, environment variables and a config file. */
 #include "common/base/options.h"
 
 #include <ctype.h>
@@ -5,7 +6,7 @@
 #include "common/base/mem.h"
 #include "common/base/nearest.h"
 
-/* The n-th part of "flag|alias|$VARIABLE"; empty if there is none. */
+/* Returns part `n` of "flag|alias|$VARIABLE", or an empty string. */
 static struct text names_part(const struct option *option, unsigned n)
 {
     struct text rest = text_of(option->names), part = rest;
@@ -63,7 +64,7 @@ static int bool_parse(struct text value, bool *out)
     return 0;
 }
 
-/* `origin` is how the user wrote the option: "--port", "PERUN_PORT", "port in the config file". */
+/* `origin` names the source of the value in error messages, for example "--port" or "'port' in the config file". */
 static int set_value(const struct option *option, void *target, struct text value, const char *origin, struct text_builder *why)
 {
     void *field = field_of(option, target);
@@ -91,7 +92,8 @@ static int set_value(const struct option *option, void *target, struct text valu
     UNREACHABLE();
 }
 
-/* "--raft-peers" is PERUN_RAFT_PEERS; --port and --bind have no variable, as platforms inject such names. */
+/* Derives an option's environment variable, such as PERUN_RAFT_PEERS for --raft-peers. --port and --bind have none,
+ * because container platforms set variables with those names. */
 static bool variable_name(const struct option *option, struct text_builder *out)
 {
     for (unsigned i = 1; i < 4; i++) {
@@ -119,12 +121,13 @@ bool options_is_misspelt(const struct option *table, size_t count, struct text v
         nearest_offer(&nearest, name);
     }
     if (nearest.best.length == 0) return false;
-    text_append_format(out, "the variable %.*s is not read", TEXT_ARGS(variable));
+    text_append_format(out, "ignoring unknown environment variable %.*s", TEXT_ARGS(variable));
     nearest_append(&nearest, "", out);
     return true;
 }
 
-/* Kubernetes (and links of Docker) give each container PERUN_METRICS_PORT=tcp://10.0.0.1:9100 for a service named perun-metrics. */
+/* Detects variables set by Kubernetes or Docker links. For a service named perun-metrics, they define
+ * PERUN_METRICS_PORT=tcp://10.0.0.1:9100. */
 static bool is_injected(const char *name, const char *value)
 {
     return text_ends_with(text_of(name), "_PORT") && strstr(value, "://") != NULL;
@@ -180,7 +183,7 @@ static void add_positional(struct option_rest *rest, char *argument)
     rest->positional[rest->positional_count++] = argument;
 }
 
-/* One flag at argv[*at]; moves *at to its last argument. */
+/* Parses the flag at argv[*at]. Advances *at if the value is a separate argument. */
 static int parse_flag(const struct option *table, size_t count, void *target, const struct option_sources *sources, int *at, bool *seen,
                       struct text_builder *why)
 {
@@ -238,7 +241,7 @@ static int check_config(const struct option *table, size_t count, const struct m
         if (find(table, count, text_slice(entry->key, entry->key_length)) != NULL) continue;
         text_append_format(why, "unknown key '%s' in the config file", entry->key);
         append_nearest_flag(table, count, text_slice(entry->key, entry->key_length), "", why);
-        text_append_cstr(why, "; --help lists the flags, keys are flags without dashes in front");
+        text_append_cstr(why, "; valid keys are the flags in --help without the leading dashes");
         return ERR_INVALID;
     }
     return 0;

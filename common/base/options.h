@@ -1,5 +1,6 @@
-/* Options of a command: one table (made from an options.def) that parses flags, environment and config file, and prints help.
- * Pure: the sources are arguments. A value comes from the flag, else the environment, else the config file, else the default. */
+/* Table-driven option parsing and help output. Tables are generated from an options.def file. The order of precedence
+ * is flag, environment variable, config file and default. The caller supplies all sources, so the parser does no
+ * I/O. */
 #pragma once
 
 #include "common/base/err.h"
@@ -9,23 +10,23 @@
 enum option_kind { OPTION_TEXT, OPTION_U64, OPTION_F64, OPTION_BOOL, OPTION_LIST };
 
 struct option_list {
-    char **items;                        /* owned */
+    char **items; /* The list owns the array and its strings. */
     size_t count;
 };
 
-/* One row. `names` is "flag", optionally followed by "|alias" (one letter: a short flag) and "|$VARIABLE" (read instead of
- * PERUN_FLAG). The field is char * (TEXT; NULL if default is NULL), uint64_t, double, bool or struct option_list. */
+/* Describes one option. `names` is "flag", optionally followed by "|alias" and "|$VARIABLE". A one-letter alias is a
+ * short flag. $VARIABLE replaces the default variable PERUN_<FLAG>. The OPTION_TYPE macros give the C type of the
+ * target field. An unset TEXT option without a default is NULL. */
 struct option {
     const char *names;
     enum option_kind kind;
-    size_t offset;                       /* of the field in the target struct */
-    const char *fallback;                /* default as text, or NULL for none */
+    size_t offset; /* Offset of the field in the target struct. */
+    const char *fallback; /* The default value as a string, or NULL. */
     const char *help;
 };
 
-/* Use in a .c file with an options.def of rows X(field, "names", KIND, "default", "help"):
- *   #define X(field, names, kind, fallback, help) OPTION_ROW(struct my_options, field, names, kind, fallback, help)
- * and OPTION_FIELD for the members of the struct. */
+/* These macros expand options.def rows of the form X(field, "names", KIND, "default", "help"). Define X with OPTION_ROW
+ * to build the option table, and with OPTION_FIELD to declare the fields of the target struct. */
 #define OPTION_ROW(type, field, names_text, kind_name, fallback_text, help_text) \
     { .names = (names_text), .kind = OPTION_##kind_name, .offset = offsetof(type, field), .fallback = (fallback_text), .help = (help_text) },
 #define OPTION_TYPE_TEXT char *
@@ -36,24 +37,26 @@ struct option {
 #define OPTION_FIELD(field, kind_name) OPTION_TYPE_##kind_name field;
 
 struct option_sources {
-    int argc;                            /* arguments behind the command's name */
-    char **argv;                         /* borrowed */
-    const char *(*variable)(const char *name);   /* getenv, or NULL: no environment */
-    const struct map *config;            /* flag -> char * (list items joined by commas), or NULL */
+    int argc; /* Number of arguments after the command name. */
+    char **argv; /* Borrowed. */
+    const char *(*variable)(const char *name); /* Usually getenv. NULL ignores the environment. */
+    const struct map *config; /* Maps flag names to string values, with list items joined by commas. May be NULL. */
 };
 
 struct option_rest {
-    char **positional;                   /* array owned, strings borrowed from argv */
+    char **positional; /* The array is owned, but its strings are borrowed from argv. */
     size_t positional_count;
-    bool is_help;                        /* --help or -h stood there: nothing else was checked */
+    bool is_help; /* --help or -h was given, and parsing stopped there. */
 };
 
-/* Fills *target (zeroed by the caller). ERR_INVALID: *why names the flag, variable or key and the remedy; target is then freed. */
+/* Fills *target, which the caller must zero first. On ERR_INVALID, *why describes the offending flag, variable or key,
+ * and the content of *target is already freed. */
 MUST_CHECK int options_parse(const struct option *table, size_t count, void *target, const struct option_sources *sources,
                              struct option_rest *rest, struct text_builder *why);
-/* No option reads the variable, but one reads another of nearly that name: *out says so. Others may be somebody else's. */
+/* Returns true, with a warning in *out, if `variable` is not an option's environment variable but closely resembles
+ * one. Other unknown variables may belong to other programs and are ignored. */
 bool options_is_misspelt(const struct option *table, size_t count, struct text variable, struct text_builder *out);
-/* One line a flag, with default and variable. */
+/* Appends one help line per flag, including its default and its environment variable. */
 void options_help(const struct option *table, size_t count, struct text_builder *out);
 void options_free(const struct option *table, size_t count, void *target);
 void option_rest_free(struct option_rest *rest);

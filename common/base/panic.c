@@ -1,3 +1,4 @@
+/* Reports a fatal error and aborts the process. */
 #include "common/base/panic.h"
 
 #include <stdio.h>

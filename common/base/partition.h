@@ -1,13 +1,13 @@
-/* Which of a pipeline's replicas handles an event: a stable hash of the value of its partition key, the same for an event that is
- * injected and one that a broker delivers, on every machine and in every version. 1, 1.0 and 1e0 are one value.
+/* Maps the value of a partition key to a replica. The mapping must be identical on every machine, in every version, and
+ * for injected and broker-delivered events. Numerically equal values such as 1, 1.0 and 1e0 map to the same replica.
  *
- * Of all replicas the one with the highest score for the value has it. So one replica more takes values from all the others and gives
- * none back: those that stay only ever let go of values that a new one has, and only ever gain those of one that leaves.
+ * The algorithm is rendezvous hashing (Thaler and Ravishankar), in which the replica with the highest score owns the
+ * value. Values therefore move only to a new replica or away from a removed one.
  *
- * Each replica gets all messages in a session of its own, and subscribes with the number of replicas as subscription identifier: so
- * each message says among how many it was shared out when it was published, however long it has waited. New replicas subscribe before
- * the others change their number, leaving ones leave after it. Each message therefore has its old replica, its new one, or, if it came in
- * between, both; never none. */
+ * Each replica receives all messages in its own broker session and uses the replica count as its MQTT subscription
+ * identifier. A message thus carries the count that applied when it was published, however long it was queued. New
+ * replicas subscribe before the others update their count, and removed replicas leave afterwards. During a rescale, a
+ * message is handled by its old replica, its new replica or both, but is never skipped. */
 #pragma once
 
 #include <string.h>
@@ -38,14 +38,14 @@ static inline uint32_t partition_of_bytes(char kind, const void *data, size_t le
 {
     return partition_of_hash(bytes_hash(bytes_hash(BYTES_HASH_SEED, &kind, 1), data, length), replicas);
 }
-/* UTF-8, without JSON's escapes. */
+/* `text` must be UTF-8 with JSON escapes already decoded. */
 static inline uint32_t partition_of_text(struct text text, uint32_t replicas)
 {
     return partition_of_bytes('s', text.data, text.length, replicas);
 }
 static inline uint32_t partition_of_number(double number, uint32_t replicas)
 {
-    double value = number == 0 ? 0 : number;             /* -0 is 0 */
+    double value = number == 0 ? 0 : number; /* Normalize -0 to 0. */
     uint8_t bytes[8];
     uint64_t bits;
     memcpy(&bits, &value, sizeof bits);

@@ -1,3 +1,4 @@
+/* Runs a callback in a forked child and reads its result from a pipe. */
 #include "common/base/process_copy.h"
 
 #include <errno.h>
@@ -10,7 +11,7 @@
 
 #include "common/base/file.h"
 
-#define NICENESS 10           /* the copy may wait for a processor; what it was copied from may not */
+#define NICENESS 10 /* A background child must not take CPU time away from its parent. */
 
 static bool read_all(int fd, void *data, size_t length)
 {
@@ -25,7 +26,8 @@ static bool read_all(int fd, void *data, size_t length)
     return true;
 }
 
-/* Its sockets and locks must end with the process that it was copied from: it lets go of them at once, and ends with it. */
+/* Closes inherited descriptors and arranges for the child to die with its parent. The parent's sockets and file locks
+ * must not outlive the parent. */
 static void leave_alone(int out, pid_t parent)
 {
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
@@ -34,7 +36,7 @@ static void leave_alone(int out, pid_t parent)
     (void)close_range((unsigned)out + 1, ~0u, 0);
 }
 
-/* The length, then the content. Ends the process without anything that exit(3) would do. */
+/* Writes the length and then the content. Uses _exit to skip the parent's exit handlers. */
 static _Noreturn void write_state(process_copy_fn write, void *self, int out)
 {
     struct bytes_buffer content = { 0 };
@@ -57,7 +59,8 @@ int process_copy_begin_with(struct process_copy *copy, enum process_copy_priorit
     pid_t parent = getpid();
     if (pipe2(ends, O_CLOEXEC) != 0) return ERR_FULL;
     (void)sigfillset(&all);
-    (void)sigprocmask(SIG_BLOCK, &all, &before);          /* the copy has our handlers, but nobody to handle signals for */
+    /* Keep signals blocked in the child, so that it never runs the parent's handlers. */
+    (void)sigprocmask(SIG_BLOCK, &all, &before);
     pid_t process = fork();
     if (process == 0) {
         leave_alone(ends[1], parent);
@@ -80,7 +83,8 @@ int process_copy_finish(struct process_copy *copy, struct bytes_buffer *out)
     uint64_t length = 0;
     bool is_good = read_all(copy->pipe, &length, sizeof length) && read_all(copy->pipe, bytes_buffer_reserve(&content, length), length);
     (void)close(copy->pipe);
-    while (waitpid(copy->process, NULL, 0) < 0 && errno == EINTR) continue;      /* ECHILD where the kernel reaps it */
+    /* waitpid fails with ECHILD if SIGCHLD is ignored, which is harmless. */
+    while (waitpid(copy->process, NULL, 0) < 0 && errno == EINTR) continue;
     *copy = (struct process_copy){ 0 };
     content.length = length;
     if (is_good) *out = content;

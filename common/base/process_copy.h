@@ -1,6 +1,6 @@
-/* The state of one moment, written while the loop goes on: fork(2) freezes it, the copy of the process writes it into a pipe, and a
- * thread reads that. The kernel copies only the pages that change meanwhile, so the loop is held for the fork alone: about a
- * millisecond for each 30 MiB of the process. */
+/* Serializes a point-in-time snapshot without blocking the event loop. A forked child writes its copy-on-write view of
+ * the state to a pipe, and a thread of the parent reads the pipe. The loop pauses only for fork(2), which takes about 1
+ * ms per 30 MiB of process memory. */
 #pragma once
 
 #include <sys/types.h>
@@ -8,19 +8,21 @@
 #include "common/base/bytes.h"
 #include "common/base/err.h"
 
-struct process_copy {         /* zeroed: none is under way */
+struct process_copy { /* Zeroed when no child is running. */
     pid_t process;
-    int pipe;                 /* to read from */
+    int pipe; /* Read end of the pipe. */
 };
 
-/* Appends the state to *out, in the copy: of locks it may need those of malloc alone. Returns 0, or an error. */
+/* Runs in the child and appends the result to *out. It may call malloc but must not take any other lock. Returns 0 or
+ * an error code. */
 typedef int (*process_copy_fn)(void *self, struct bytes_buffer *out);
 
-/* On the loop. ERR_FULL: the system has no room for another process. */
+/* Forks the child. Call this on the loop thread. Returns ERR_FULL if the process or its pipe cannot be created. */
 MUST_CHECK int process_copy_begin(struct process_copy *copy, process_copy_fn write, void *self);
-/* process_copy_begin runs the child at background priority. A child with a deadline needs normal priority. */
+/* forked_child_start runs the child at background priority. A child with a deadline needs normal priority. */
 enum process_copy_priority { PROCESS_COPY_BACKGROUND, PROCESS_COPY_NORMAL };
 MUST_CHECK int process_copy_begin_with(struct process_copy *copy, enum process_copy_priority priority,
                                        process_copy_fn write, void *self);
-/* In any thread; waits for all of it and ends the copy. The caller owns *out. ERR_CLOSED: the other process died before it was done. */
+/* Blocks until the whole result is read, and reaps the child. May run on any thread. The caller owns *out. Returns
+ * ERR_CLOSED if the child exited without a complete result. */
 MUST_CHECK int process_copy_finish(struct process_copy *copy, struct bytes_buffer *out);

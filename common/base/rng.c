@@ -1,3 +1,4 @@
+/* Pseudorandom numbers and UUIDs. */
 #include "common/base/rng.h"
 
 #include <stdio.h>
@@ -40,7 +41,7 @@ uint64_t rng_next(struct rng *rng)
 uint64_t rng_below(struct rng *rng, uint64_t bound)
 {
     INVARIANT(bound > 0);
-    uint64_t threshold = (0 - bound) % bound;               /* rejection keeps the distribution uniform */
+    uint64_t threshold = (0 - bound) % bound; /* Rejection sampling avoids modulo bias. */
     for (;;) {
         uint64_t value = rng_next(rng);
         if (value >= threshold) return value % bound;

@@ -1,94 +1,109 @@
-/* What a worker is told to run, and what it says about it: one type from the coordinator to the pipeline. Whoever fills these structs owns what
- * they point to. Optional texts are NULL when missing. */
+/* Assignments, which instruct a worker to run a pipeline instance, and the worker's status reports. Coordinators, the
+ * wire format and workers share these types. The code that fills a struct owns the memory that it points to. Optional
+ * strings are NULL when absent. */
 #pragma once
 
 #include "common/base/connector_params.h"
 #include "common/base/run_state.h"
 
-struct run_former {                      /* what else may have run with the broker sessions of an assignment before it */
+struct run_former { /* An earlier version of the pipeline that may have used the same broker sessions. */
     const char *source;
     const struct connector_def *connectors;
     uint32_t connectors_count;
-    uint32_t replicas;                   /* 0 is 1 */
-    const char *partition_key;           /* optional */
-    bool has_run;                        /* so its broker sessions exist */
+    uint32_t replicas; /* 0 is treated as 1. */
+    const char *partition_key; /* Optional. */
+    bool has_run; /* This version has run, so its broker sessions exist. */
 };
 
 struct run_dead_letter {
-    const char *connector;               /* NULL: there is none */
+    const char *connector; /* NULL if no dead letter topic is configured. */
     const char *topic;
 };
 
-struct run_origin {                      /* what the assigned epoch goes on from: what the operators remembered at `epoch` */
-    uint64_t epoch;                      /* that ran last; 0: none did */
-    const char *urls;                    /* of it on the workers that may have it, separated by blanks; NULL: it is the assigned one, or gone */
-    bool has_state;                      /* there is something */
-    bool is_followed;                    /* a standby of who ran it has all of that: rather that one than to begin anew */
+struct run_origin { /* Describes where to get the operator state that the assigned epoch resumes from. */
+    uint64_t epoch; /* The last epoch that ran, or 0. */
+    /* Space-separated download URLs on the workers that may have the state. NULL if the state is on the assigned worker
+     * or its worker is gone. */
+    const char *urls;
+    bool has_state; /* There is state to restore. */
+    /* The previous primary has a fully synchronized standby, which is preferred over a state reset. */
+    bool is_followed;
     /* Another worker has the state on disk. A worker that cannot fetch it reports RUN_STALE with an error. */
     bool is_on_other_disk;
 };
 
-struct run_standby {                     /* another worker that follows this one: it has all that the pipeline remembers, and runs it if this one dies */
-    uint64_t epoch;                      /* at which it would; 0: there is none */
-    const char *url;                     /* where it takes what comes in; has the ticket for that */
+/* The standby, a second worker that replicates the pipeline's state and takes over if the primary fails. */
+struct run_standby {
+    uint64_t epoch; /* The epoch that the standby would use after a takeover. 0 if there is no standby. */
+    const char *url; /* The standby's replication endpoint, including the ticket. */
     bool may_fence;                      /* the primary may fence this standby at the broker */
 };
 
 #define RUN_CUT_TOPICS "$perun/cut/"
 enum run_cut_phase {
     RUN_CUT_NONE,
-    RUN_CUT_AHEAD,                       /* events are shared out among `from`, until the marker comes */
-    RUN_CUT_NOW,                         /* among `to`; it begins with its share of what all remembered at the marker */
-    RUN_CUT_OVER,                        /* among `to`; broker sessions may still hold what was published before */
+    RUN_CUT_AHEAD, /* Events are partitioned among `from` replicas until the barrier message arrives. */
+    /* Events are partitioned among `to` replicas. Each starts with its share of the state captured at the barrier. */
+    RUN_CUT_NOW,
+    /* Events are partitioned among `to` replicas. Broker sessions may still hold messages from before the barrier. */
+    RUN_CUT_OVER,
 };
-struct run_cut {                         /* replicas that remember by their partition key change their number (docs/adr/0014) */
-    uint32_t phase;                      /* enum run_cut_phase */
+/* A rescale barrier, which changes the replica count of a stateful, partitioned pipeline (ADR 0014). */
+struct run_cut {
+    uint32_t phase; /* enum run_barrier_phase */
     uint64_t id;
     uint32_t from, to;
-    const char *topic;                   /* of the marker */
-    const char *urls;                    /* now: of each replica's state at the marker, separated by blanks; "-": its worker is gone */
+    const char *topic; /* Topic of the barrier message. */
+    /* In RUN_BARRIER_REACHED, the space-separated URLs of each replica's state at the barrier. "-" marks a replica
+     * whose worker is gone. */
+    const char *urls;
 };
 static inline uint32_t run_cut_replicas(const struct run_cut *cut) { return cut->phase == RUN_CUT_AHEAD ? cut->from : cut->to; }
 
 struct run_assignment {
-    const char *pipeline_id;             /* UUID of the instance */
+    const char *pipeline_id; /* UUID of the instance. */
     const char *group;
-    const char *name;                    /* of the instance as shown: "px", or "py#1" */
-    uint32_t replica;                    /* 0 .. replicas-1 */
-    uint32_t replicas;                   /* 0 is 1 */
-    uint64_t epoch;                      /* at least 1 */
-    uint64_t version;                    /* of the group; 0: not told */
-    const char *source;                  /* VPL */
+    const char *name; /* Display name of the instance, such as "px", or "py#1" for a replica. */
+    uint32_t replica; /* From 0 to replicas - 1. */
+    uint32_t replicas; /* 0 is treated as 1. */
+    uint64_t epoch; /* At least 1. */
+    uint64_t version; /* Version of the pipeline group, or 0 if unknown. */
+    const char *source; /* The VPL program. */
     const struct connector_def *connectors;
     uint32_t connectors_count;
-    const char *partition_key;           /* optional */
+    const char *partition_key; /* Optional. */
     struct run_dead_letter dead_letter;
-    const char *state_disk;              /* optional: "lazy", "sync" or "off", instead of what the worker does by itself */
-    bool is_held;                        /* prepare it, but connect only when the same epoch comes without this */
-    bool is_standby;                     /* held: it follows the worker that runs the pipeline, which comes by itself */
-    bool must_reach;                     /* held: prepared only if its brokers can be reached, else starting with the cause */
-    bool is_draining;                    /* give up the subscriptions, work off what the broker sessions hold, end them: then drained */
-    bool has_run;                        /* with this source and these connectors: so its broker sessions exist */
+    const char *state_disk; /* Overrides the worker's disk mode with "lazy", "sync" or "off". Optional. */
+    bool is_held; /* Prepare the instance, but do not connect until the same epoch is assigned without this flag. */
+    bool is_standby; /* With is_paused, act as the standby and wait for the primary to connect. */
+    /* With is_paused, report RUN_PREPARED only if the brokers are reachable. Otherwise report RUN_STARTING with the
+     * error. */
+    bool must_reach;
+    /* Unsubscribe, process the queued messages, delete the broker sessions and report RUN_DRAINED. */
+    bool is_draining;
+    bool has_run; /* The instance has run with this source and these connectors, so its broker sessions exist. */
     struct run_origin origin;
     struct run_standby standby;
     struct run_cut cut;
-    const struct run_former *former;     /* their subscriptions are given up too */
+    const struct run_former *former; /* Earlier versions, whose subscriptions must also be removed. */
     uint32_t former_count;
 };
 
-/* The state of one instance. */
+/* A worker's status report for one instance. */
 struct run_report {
     const char *pipeline_id;
     uint64_t epoch;
     enum run_state state;
-    const char *error;                   /* optional; cut to 4 KiB when read */
-    const char *connector;               /* optional: the one that `error` is about */
-    uint64_t seq;                        /* grows with every change that this process tells of; 0: not told */
-    uint64_t sessions_lost;              /* by brokers, of this epoch: what they kept for the instance is lost */
-    bool can_remember;                   /* its operators, once they have inputs: who runs it next shall have that */
-    bool has_state;                      /* its operators remember something, or did in this epoch */
-    const char *state_lost;              /* optional: why it began without what they had remembered before */
-    bool is_former_running;              /* starting: what ran here before goes on until this can replace it */
-    uint64_t standby;                    /* epoch of the standby that has all of it, and will have whatever is published; 0: none has */
-    uint64_t standby_lost;               /* epoch of one that had, and is gone: nothing is published until a coordinator says that it is no standby */
+    const char *error; /* Optional. Truncated to 4 KiB when decoded. */
+    const char *connector; /* The connector that `error` refers to. Optional. */
+    uint64_t seq; /* Increases with every change that the worker process reports. 0 if unknown. */
+    uint64_t sessions_lost; /* Broker sessions lost during this epoch, together with their queued messages. */
+    bool can_remember; /* The pipeline has stateful operators, so its state must be passed to the next worker. */
+    bool has_state; /* The operators have held state at some point in this epoch. */
+    const char *state_lost; /* The reason for a state reset. Optional. */
+    bool is_former_running; /* The previous version keeps running on this worker while this version is starting. */
+    /* Epoch of the fully synchronized standby, or 0. That standby has the state behind every published output. */
+    uint64_t standby;
+    /* Epoch of a synchronized standby that was lost. Outputs are paused until a coordinator removes that standby. */
+    uint64_t standby_lost;
 };

@@ -1,19 +1,19 @@
-/* What a worker says of an instance: one list for those who run it, the wire and the replicated state (section 5.2 of docs/api.md). */
+/* The lifecycle states of a pipeline instance. Workers, the wire format and the replicated state share this list. */
 #pragma once
 
 #include <stdbool.h>
 #include <string.h>
 
-/* X(NAME, "word"). The order is that of states that were written before. */
+/* X(NAME, "word"). Do not reorder the entries, because stored data depends on their order. */
 #define RUN_STATES(X) \
-    X(STARTING, "starting") /* also one that waits, for its broker or for a confirmation: then it has an error */ \
-    X(RUNNING, "running")   /* every source subscription is acknowledged by the broker */ \
+    X(STARTING, "starting") /* Includes waiting for a broker or a confirmation, reported with an error. */ \
+    X(RUNNING, "running")   /* The broker has acknowledged every source subscription. */ \
     X(FAILED, "failed") \
     X(STOPPED, "stopped") \
-    X(FENCED, "fenced")     /* the broker gave its session to another client */ \
-    X(PREPARED, "prepared") /* ready to connect, for an assignment on hold */ \
-    X(DRAINED, "drained")   /* stopped for good: of an assignment that drains, nothing is left in its broker sessions, and they have ended */ \
-    X(STALE, "stale")       /* published nothing: a fenced standby, or (with an error) its state is elsewhere */
+    X(FENCED, "fenced")     /* Another client took over the broker session. */ \
+    X(PREPARED, "prepared") /* A paused assignment is ready to connect. */ \
+    X(DRAINED, "drained")   /* Stopped permanently after emptying and deleting its broker sessions. */ \
+    X(STALE, "stale")       /* Never published. It is a fenced standby or, with an error, its state is elsewhere. */
 
 enum run_state {
 #define X(name, word) RUN_##name,

@@ -1,3 +1,4 @@
+/* Sends the systemd readiness notification without depending on libsystemd. */
 #include "common/base/service.h"
 
 #include <stddef.h>
@@ -15,7 +16,7 @@ void service_is_ready(void)
     if (path == NULL || strlen(path) >= sizeof address.sun_path || (path[0] != '/' && path[0] != '@')) return;
     size_t length = strlen(path);
     memcpy(address.sun_path, path, length);
-    if (path[0] == '@') address.sun_path[0] = '\0';          /* an abstract one */
+    if (path[0] == '@') address.sun_path[0] = '\0'; /* A leading "@" denotes an abstract socket address. */
     int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
     if (fd < 0) return;
     (void)!sendto(fd, ready, sizeof ready - 1, MSG_NOSIGNAL, (const struct sockaddr *)&address, (socklen_t)(offsetof(struct sockaddr_un, sun_path) + length));

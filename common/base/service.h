@@ -1,5 +1,5 @@
-/* What the service manager is told (sd_notify(3)): nothing happens without one. */
+/* Notifies the service manager through the sd_notify(3) protocol. Does nothing if NOTIFY_SOCKET is not set. */
 #pragma once
 
-/* The process takes requests from now on. */
+/* Reports that the process is ready to accept requests. */
 void service_is_ready(void);

@@ -1,3 +1,4 @@
+/* String comparison, parsing, validation, formatting and escaping. */
 #include "common/base/text.h"
 
 #include <ctype.h>
@@ -99,7 +100,8 @@ int text_parse_f64(struct text source, double *out)
     return 0;
 }
 
-static size_t skip_ascii(const uint8_t *at, size_t length)  /* eight bytes at a time */
+/* Returns the length of the ASCII prefix, checking eight bytes at a time. */
+static size_t skip_ascii(const uint8_t *at, size_t length)
 {
     size_t done = 0;
     uint64_t word;
@@ -131,7 +133,8 @@ __attribute__((noinline)) static bool is_other_text(struct text source)
     return text_is_utf8(source) && memchr(source.data, '\0', source.length) == NULL;
 }
 
-/* Asked of the topic of every message, which is ASCII nearly always: a byte below 1 or above 127 shows in the highest bit of itself or of one less. */
+/* Runs on the topic of every message, so it has a fast path for ASCII. A byte b is NUL or non-ASCII exactly when b or b
+ * - 1 has its high bit set. */
 bool text_is_utf8_without_nul(struct text source)
 {
     const char *at = source.data;
@@ -193,7 +196,7 @@ void text_append_cstr(struct text_builder *builder, const char *piece)
     text_append(builder, text_of(piece));
 }
 
-#define FORMATTED_BYTES_EXPECTED 80      /* longer ones are written a second time */
+#define FORMATTED_BYTES_EXPECTED 80 /* Longer results need a second formatting pass. */
 
 void text_append_format_list(struct text_builder *builder, const char *format, va_list args)
 {

@@ -1,4 +1,4 @@
-/* Borrowed UTF-8 text and an owned, growing, always NUL-terminated builder. */
+/* UTF-8 string slices and a growable, NUL-terminated string builder. Builders are not thread-safe. */
 #pragma once
 
 #include <stdarg.h>
@@ -9,16 +9,16 @@
 
 #include "common/base/macros.h"
 
-struct text {                 /* borrowed; not NUL-terminated; data may be NULL when length is 0 */
+struct text { /* A borrowed slice that need not be NUL-terminated. `data` may be NULL if `length` is 0. */
     const char *data;
-    size_t length;            /* bytes */
+    size_t length; /* In bytes. */
 };
 
 #define TEXT(literal) ((struct text){ .data = "" literal, .length = sizeof(literal) - 1 })
-/* printf("%.*s", TEXT_ARGS(t)) */
+/* Usage: printf("%.*s", TEXT_ARGS(t)) */
 #define TEXT_ARGS(t) (int)(t).length, (t).data == NULL ? "" : (t).data
 
-static inline struct text text_of(const char *string)      /* NULL is the empty text */
+static inline struct text text_of(const char *string) /* NULL yields an empty slice. */
 {
     return (struct text){ .data = string, .length = string == NULL ? 0 : strlen(string) };
 }
@@ -30,7 +30,8 @@ static inline bool text_equal(struct text a, struct text b)
 {
     return a.length == b.length && (a.length == 0 || memcmp(a.data, b.data, a.length) == 0);
 }
-/* The same for texts that are mostly short, and of which neither is a literal: without a call, the ends overlap. */
+/* A faster text_equal for short strings whose length is unknown at compile time. It compares up to 16 bytes with two
+ * overlapping loads instead of calling memcmp. */
 static inline bool text_equal_short(struct text a, struct text b)
 {
     uint64_t x, y;
@@ -54,41 +55,47 @@ static inline bool text_equal_short(struct text a, struct text b)
     memcpy(&y, b.data + a.length - 8, 8);
     return x == y;
 }
-static inline bool text_is(struct text a, const char *b)   /* inline: of a literal the length is known */
+/* Inline, so that the length of a literal is computed at compile time. */
+static inline bool text_is(struct text a, const char *b)
 {
     return text_equal(a, text_of(b));
 }
-bool text_equal_ignore_case(struct text a, struct text b);          /* ASCII */
+bool text_equal_ignore_case(struct text a, struct text b); /* Folds ASCII letters only. */
 bool text_starts_with(struct text a, const char *prefix);
 bool text_ends_with(struct text a, const char *suffix);
-/* By byte order, which for UTF-8 is code point order: <0, 0, >0. */
+/* Compares like strcmp. For UTF-8, byte order equals code point order. */
 int text_compare(struct text a, struct text b);
-/* The part before the first `separator` goes to *head, the rest behind it to *tail; false (all in *head) if there is none. */
+/* Splits `source` at the first `separator` into *head and *tail. If there is no separator, returns false and puts
+ * everything in *head. */
 bool text_cut(struct text source, char separator, struct text *head, struct text *tail);
-struct text text_trim(struct text source);                          /* ASCII blanks on both ends */
-/* Its first `bytes_max` bytes, or one to three fewer: no part of a character is left over. */
+struct text text_trim(struct text source); /* Removes leading and trailing ASCII whitespace. */
+/* Truncates `source` to at most `bytes_max` bytes without splitting a UTF-8 character. */
 struct text text_prefix(struct text source, size_t bytes_max);
-/* Decimal without sign or blanks, at most `max`. ERR_PARSE, ERR_TOO_BIG. */
+/* Parses a decimal number without sign or whitespace. Returns ERR_PARSE on invalid input, or ERR_TOO_BIG above
+ * `max`. */
 MUST_CHECK int text_parse_u64(struct text source, uint64_t max, uint64_t *out);
-/* A decimal fraction such as "0.25". ERR_PARSE. */
+/* Parses a finite decimal number such as "0.25". Returns ERR_PARSE on invalid input. */
 MUST_CHECK int text_parse_f64(struct text source, double *out);
-bool text_is_utf8(struct text source);                              /* RFC 3629: no surrogates, nothing overlong */
-bool text_is_utf8_without_nul(struct text source);                  /* as MQTT wants its strings (MQTT 5, section 1.5.4) */
-/* [A-Za-z0-9][A-Za-z0-9_.-]* of 1 to `length_max` bytes: names of groups, pipelines, workers, keys. */
+bool text_is_utf8(struct text source); /* Validates UTF-8 (RFC 3629), rejecting surrogates and overlong encodings. */
+bool text_is_utf8_without_nul(struct text source); /* Validates a string as required by MQTT 5, section 1.5.4. */
+/* Validates the name of a group, pipeline, worker or key. It must match [A-Za-z0-9][A-Za-z0-9_.-]* and have at most
+ * `length_max` bytes. */
 bool text_is_name(struct text source, size_t length_max);
-/* Same time for all inputs of one length pair; for secrets. */
+/* Compares secrets. The running time depends only on the two lengths. */
 bool text_equal_constant_time(struct text a, struct text b);
-/* bytes_hash of the length and the bytes: pieces do not run into each other. */
+/* Hashes the length and the content, so that chaining ("ab", "c") and ("a", "bc") gives different results. */
 uint64_t text_hash(uint64_t seed, struct text source);
 
-/* How JSON writes a byte that must not stand in a string as it is: a quote, a backslash, or one below a space. Lies in `room`. */
+/* Returns the JSON escape for a quote, a backslash or an ASCII control character. The result points into `buffer`. */
 struct text text_escape_json(char room[8], unsigned char byte);
-/* The bytes of the first character if it is a control beyond ASCII, which steers a terminal, turns the direction of writing or hides text; else 0.
- * `escaped` has it as JSON writes it. The joiners are none: Persian and Indic words need them. */
+/* If `source` starts with a non-ASCII control character, writes its JSON escape to `escaped` and returns its length in
+ * bytes. Otherwise returns 0. This covers terminal controls, bidirectional controls and invisible characters.
+ * Zero-width joiners are exempt, because Persian and Indic scripts need them. */
 #define TEXT_ESCAPED_BYTES 13u
 size_t text_escape_control(struct text source, char escaped[TEXT_ESCAPED_BYTES]);
 
-struct text_builder {         /* owned; zeroed is empty (then data is NULL: use text_builder_cstr) */
+/* Owns its data. A zeroed struct is empty and has a NULL `data`, so use text_builder_cstr to get a C string. */
+struct text_builder {
     char *data;
     size_t length;
     size_t capacity;
@@ -103,11 +110,13 @@ static inline struct text text_builder_view(const struct text_builder *builder)
 {
     return (struct text){ .data = builder->data, .length = builder->length };
 }
-/* Room for so many bytes more and a NUL: returns where they go; the caller writes them and the NUL, and adds to length. */
+/* Reserves `more_bytes` plus a terminator at the end of the builder and returns the write position. The caller must
+ * write the terminator and update `length`. */
 char *text_builder_grow(struct text_builder *builder, size_t more_bytes);
 static inline char *text_builder_reserve(struct text_builder *builder, size_t more_bytes)
 {
-    bool is_room = more_bytes < builder->capacity - builder->length;    /* one byte is the NUL's; empty: 0 - 0 */
+    /* The strict comparison leaves space for the terminator and fails for a zeroed builder. */
+    bool is_room = more_bytes < builder->capacity - builder->length;
     return is_room ? builder->data + builder->length : text_builder_grow(builder, more_bytes);
 }
 static inline void text_append_char(struct text_builder *builder, char piece)
@@ -117,9 +126,11 @@ static inline void text_append_char(struct text_builder *builder, char piece)
     at[0] = piece;
     at[1] = '\0';
 }
-const char *text_builder_cstr(const struct text_builder *builder);   /* never NULL; borrowed until the next append */
-char *text_builder_take(struct text_builder *builder);               /* the caller owns the string; builder is empty again */
-static inline void text_builder_clear(struct text_builder *builder)  /* keeps the memory */
+/* Never returns NULL. The string is valid until the next append. */
+const char *text_builder_cstr(const struct text_builder *builder);
+/* Transfers ownership of the string to the caller and leaves the builder empty. */
+char *text_builder_take(struct text_builder *builder);
+static inline void text_builder_clear(struct text_builder *builder) /* Empties the builder but keeps its allocation. */
 {
     builder->length = 0;
     if (builder->data != NULL) builder->data[0] = '\0';

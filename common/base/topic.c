@@ -1,3 +1,4 @@
+/* Matches and validates MQTT topics and filters. */
 #include "common/base/topic.h"
 
 #define TOPIC_BYTES_MAX 65535u
@@ -23,7 +24,7 @@ bool topic_matches(struct text filter, struct text topic)
         bool filter_goes_on = f < f_end, topic_goes_on = t < t_end;
         if ((filter_goes_on && *f != '/') || (topic_goes_on && *t != '/')) return false;
         if (!filter_goes_on) return !topic_goes_on;
-        if (!topic_goes_on) return f_end - f == 2 && f[1] == '#';   /* "a/#" matches "a" too */
+        if (!topic_goes_on) return f_end - f == 2 && f[1] == '#'; /* "a/#" also matches "a". */
         f++, t++;
     }
 }
@@ -35,7 +36,8 @@ static size_t levels_count(struct text filter)
     return count;
 }
 
-/* Read as a topic the other one matches, except that only "#" takes in a "#", and only from its level on. */
+/* Matches `other` as if it were a topic. In addition, a "#" in `other` is covered only by a "#" at the same or an
+ * earlier level. */
 bool topic_filter_covers(struct text filter, struct text other)
 {
     bool is_open = filter.length > 0 && filter.data[filter.length - 1] == '#', is_other_open = other.length > 0 && other.data[other.length - 1] == '#';
@@ -46,7 +48,7 @@ bool topic_filters_meet(struct text a, struct text b)
 {
     bool a_goes_on = true, b_goes_on = true;
     for (size_t i = 0; i < a.length && i < b.length && a.data[i] != '+' && a.data[i] != '#' && b.data[i] != '+' && b.data[i] != '#'; i++)
-        if (a.data[i] != b.data[i]) return false;          /* most of a million pairs end here */
+        if (a.data[i] != b.data[i]) return false; /* Fast path, because most pairs differ in their literal prefix. */
     if (text_starts_with(a, "$") != text_starts_with(b, "$")) return false;
     while (a_goes_on && b_goes_on) {
         struct text left, right;

@@ -1,4 +1,4 @@
-/* MQTT topics and filters (MQTT 5.0, section 4.7). */
+/* Matching and validation of MQTT topics and filters (MQTT 5.0, section 4.7). Thread-safe. */
 #pragma once
 
 #include <stdbool.h>
@@ -7,11 +7,13 @@
 
 /* Wildcards at the first level do not match topics that begin with "$". */
 bool topic_matches(struct text filter, struct text topic);
-/* Does `filter` match every topic that `other` matches? May say no where both come to the same ("+/#" and "#"). */
+/* True if `filter` matches every topic that `other` matches. May return false for equivalent filters that are written
+ * differently, such as "+/#" and "#". */
 bool topic_filter_covers(struct text filter, struct text other);
-/* Is there a topic that both match? */
+/* True if at least one topic matches both filters. */
 bool topic_filters_meet(struct text a, struct text b);
-/* May a message be published to it: 1 to 65,535 bytes of UTF-8 without +, # and NUL. */
+/* True if `topic` is valid for publishing. It must be 1 to 65,535 bytes of UTF-8 without +, # or NUL. */
 bool topic_is_valid(struct text topic);
-/* May it be subscribed to: as above, but `#` as last level and `+` as a whole level. */
+/* True if `filter` is valid for subscribing. It must have 1 to 65,535 bytes and no NUL. Wildcards must fill a whole
+ * level, and `#` must be last. */
 bool topic_is_filter(struct text filter);

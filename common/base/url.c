@@ -1,3 +1,4 @@
+/* Parses URLs and masks their secrets. */
 #include "common/base/url.h"
 
 #include "common/base/limits.h"
@@ -26,7 +27,7 @@ static int refuse_scheme(const char **why, unsigned kinds)
                   { URL_MQTT | URL_WEBSOCKET, "must begin with mqtt://, mqtts://, ws:// or wss://" } };
     for (size_t i = 0; i < ARRAY_COUNT(texts); i++)
         if (texts[i].kinds == kinds) return refuse(why, texts[i].what);
-    return refuse(why, "has a scheme that is not possible here");
+    return refuse(why, "has an unsupported scheme");
 }
 
 static bool read_scheme(struct url *url, struct text *rest, unsigned kinds)
@@ -44,7 +45,7 @@ static bool read_scheme(struct url *url, struct text *rest, unsigned kinds)
     return false;
 }
 
-/* ---- the user ---- */
+/* ---- credentials ---- */
 static bool decode(struct text source, char out[URL_USER_BYTES])
 {
     size_t length = 0;
@@ -62,7 +63,7 @@ static bool decode(struct text source, char out[URL_USER_BYTES])
     out[length] = '\0';
     return true;
 }
-/* Up to the last "@", as everybody reads it. */
+/* The credentials end at the last "@", as in other URL parsers. */
 static int read_user(struct url *url, struct text *authority, const char **why)
 {
     const char *at = authority->length == 0 ? NULL : memrchr(authority->data, '@', authority->length);
@@ -72,7 +73,7 @@ static int read_user(struct url *url, struct text *authority, const char **why)
     text_cut(user, ':', &user, &password);
     url->has_user = true;
     if (decode(user, url->username) && decode(password, url->password)) return 0;
-    return refuse(why, "must have a user and a password of at most 511 bytes, other characters written as %40");
+    return refuse(why, "must have a percent-encoded user name and password (%40 for @) of at most 511 bytes each");
 }
 
 /* ---- host and port ---- */
@@ -95,8 +96,8 @@ static int read_authority(struct url *url, struct text authority, const char **w
 {
     struct text host = authority, port;
     uint64_t number = url->port;
-    if (!split_authority(authority, &host, &port)) return refuse(why, "must have an IPv6 address in brackets: [::1]");
-    if (port.length > 0 && memchr(port.data, ':', port.length) != NULL) return refuse(why, "must have an IPv6 address in brackets: [::1]");
+    if (!split_authority(authority, &host, &port)) return refuse(why, "must enclose an IPv6 address in brackets, as in [::1]");
+    if (port.length > 0 && memchr(port.data, ':', port.length) != NULL) return refuse(why, "must enclose an IPv6 address in brackets, as in [::1]");
     if (host.length == 0 || authority.length >= URL_HOST_BYTES) return refuse(why, "must name a host of at most 255 bytes");
     if (port.length > 0 && (text_parse_u64(port, UINT16_MAX, &number) != 0 || number == 0))
         return refuse(why, "must have a port from 1 to 65535");
@@ -113,7 +114,7 @@ int url_parse_with_user(struct url *out, const char *source, unsigned kinds, con
     struct text rest = text_of(source);
     if (!read_scheme(&url, &rest, kinds)) return refuse_scheme(why, kinds);
     for (size_t i = 0; i < rest.length; i++)
-        if (rest.data[i] <= 0x20 || rest.data[i] >= 0x7f || rest.data[i] == '#') return refuse(why, "must have no blanks, no # and only ASCII");
+        if (rest.data[i] <= 0x20 || rest.data[i] >= 0x7f || rest.data[i] == '#') return refuse(why, "must not contain spaces, # or non-ASCII characters");
     size_t end = 0;
     while (end < rest.length && rest.data[end] != '/' && rest.data[end] != '?') end++;
     struct text authority = text_slice(rest.data, end);
@@ -130,7 +131,7 @@ int url_parse(struct url *out, const char *source, unsigned kinds, const char **
 {
     struct url url;
     int rc = url_parse_with_user(&url, source, kinds, why);
-    if (rc == 0 && url.has_user) rc = refuse(why, "must have no user and no password");
+    if (rc == 0 && url.has_user) rc = refuse(why, "must not contain a user name or password");
     if (rc == 0) *out = url;
     return rc;
 }
@@ -141,7 +142,7 @@ bool url_is_address(const char *source)
     return url_parse(&url, source, URL_HTTP, NULL) == 0 && (url.target[0] == '\0' || strcmp(url.target, "/") == 0);
 }
 
-/* ---- what is shown ---- */
+/* ---- masking secrets ---- */
 static struct text password_of(struct text authority)
 {
     const char *at = authority.length == 0 ? NULL : memrchr(authority.data, '@', authority.length);

@@ -1,4 +1,5 @@
-/* URLs (RFC 3986) of coordinators, workers, brokers and sinks: the one place that takes them apart. Pure. */
+/* Parses and masks the URLs (RFC 3986) of coordinators, workers, brokers and sinks. The functions do no I/O and are
+ * thread-safe. */
 #pragma once
 
 #include <stdbool.h>
@@ -10,7 +11,7 @@
 #define URL_HOST_BYTES 256
 #define URL_USER_BYTES 512
 
-enum url_kind {                          /* to be added up; each has a form with TLS */
+enum url_kind { /* Bit flags for scheme families. Each includes the TLS variant. */
     URL_HTTP = 1,                        /* http, https */
     URL_WEBSOCKET = 2,                   /* ws, wss */
     URL_MQTT = 4,                        /* mqtt or tcp, mqtts or ssl */
@@ -19,31 +20,31 @@ enum url_kind {                          /* to be added up; each has a form with
 struct url {
     enum url_kind kind;
     bool is_tls;
-    bool has_port;                       /* else `port` is the usual one */
+    bool has_port; /* If false, `port` is the scheme's default. */
     uint16_t port;
-    char host[URL_HOST_BYTES];           /* without brackets */
-    char authority[URL_HOST_BYTES + 8];  /* host and port as in a Host header: with brackets, without a user */
-    bool has_user;                       /* only if it may have one */
-    char username[URL_USER_BYTES];       /* decoded, as is the password */
+    char host[URL_HOST_BYTES]; /* An IPv6 address is stored without brackets. */
+    char authority[URL_HOST_BYTES + 8]; /* Host and port in the form used by the Host header. */
+    bool has_user; /* Only url_parse_with_user accepts credentials. */
+    char username[URL_USER_BYTES]; /* The user name and the password are percent-decoded. */
     char password[URL_USER_BYTES];
-    const char *target;                  /* borrowed from the source: path and query; empty is "/" */
+    const char *target; /* Path and query, pointing into the source string. Empty means "/". */
 };
 
-/* `kinds`: those that are possible here. ERR_INVALID: *why (NULL: nobody asks) is what is wrong, static: "must begin with http:// or https://".
- * A user is an error: who takes one calls url_parse_with_user. */
+/* Parses a URL. `kinds` is a mask of the accepted schemes. Returns ERR_INVALID and, unless `why` is NULL, sets *why to
+ * a static phrase such as "must begin with http:// or https://". Use url_parse_with_user to accept credentials. */
 MUST_CHECK int url_parse(struct url *out, const char *source, unsigned kinds, const char **why);
 MUST_CHECK int url_parse_with_user(struct url *out, const char *source, unsigned kinds, const char **why);
 
-/* http://host:port or https://host:port, with or without "/" at its end: where a process listens. Paths are appended to it. */
+/* True for an http or https base URL, which has no path apart from an optional trailing "/". */
 bool url_is_address(const char *source);
 
-/* Returns the next secret in a URL or a request target (/path?query), or an empty text. Secrets are the password, each
+/* Returns the next secret in a URL or a request target (/path?query), or an empty slice. Secrets are the password, each
  * query value, and the path of an http or https URL, which is the credential of many webhooks. `from` is 0 or the
  * offset of the end of the previous secret. */
 struct text url_secret(struct text source, size_t from);
-/* The URL with "***" for each of them; anything else as it is. */
+/* Appends the URL with each secret (see url_secret) replaced by "***". Other strings are appended unchanged. */
 void url_append_masked(struct text_builder *out, struct text source);
-/* "host:port", with brackets around an IPv6 address. */
+/* Appends "host:port", with brackets around an IPv6 address. */
 void url_append_address(struct text_builder *out, const char *host, unsigned port);
-/* Takes "host:port" or "[::1]:port" apart; the port must be there. */
+/* Splits "host:port" or "[::1]:port". Returns ERR_INVALID if the address is malformed or has no port. */
 MUST_CHECK int url_split_address(const char *address, char host[URL_HOST_BYTES], uint16_t *port);

@@ -1,11 +1,11 @@
-/* Single characters: from the hexadecimal digits of an escape to the bytes of UTF-8 and back. Inline, because scanners and case
- * mapping call these for each character. */
+/* UTF-8 encoding and decoding of single characters, and hexadecimal digits. The functions are inline because scanners
+ * and case mapping call them for every character. */
 #pragma once
 
 #include <stddef.h>
 #include <stdint.h>
 
-static inline int hex_value(char digit)                    /* -1 if it is none */
+static inline int hex_value(char digit) /* Returns the value of a hexadecimal digit, or -1 for any other character. */
 {
     if (digit >= '0' && digit <= '9') return digit - '0';
     if (digit >= 'a' && digit <= 'f') return digit - 'a' + 10;
@@ -13,7 +13,8 @@ static inline int hex_value(char digit)                    /* -1 if it is none *
     return -1;
 }
 
-/* Bytes of the character at `at`, 1 to 4, or 0 if it is malformed (Unicode 15, table 3-7); at < end. */
+/* Returns the length in bytes of the character at `at`, or 0 if it is malformed (Unicode 15, table 3-7). Requires at <
+ * end. */
 static inline uint32_t utf8_length(const char *at, const char *end)
 {
     const uint8_t *bytes = (const uint8_t *)at;
@@ -29,7 +30,7 @@ static inline uint32_t utf8_length(const char *at, const char *end)
     return length;
 }
 
-/* Reads the character at `at`, which must be well-formed; returns its bytes. */
+/* Decodes the character at `at`, which must be well-formed. Returns its length in bytes. */
 static inline uint32_t utf8_decode(const char *at, uint32_t *point)
 {
     unsigned char lead = (unsigned char)at[0];
@@ -40,7 +41,7 @@ static inline uint32_t utf8_decode(const char *at, uint32_t *point)
     return length;
 }
 
-/* Writes a code point, which must be no surrogate; returns its bytes. */
+/* Encodes a code point, which must not be a surrogate. Returns the number of bytes written. */
 static inline uint32_t utf8_encode(uint32_t point, char out[4])
 {
     if (point < 0x80) {
@@ -49,6 +50,6 @@ static inline uint32_t utf8_encode(uint32_t point, char out[4])
     }
     uint32_t length = point < 0x800 ? 2 : point < 0x10000 ? 3 : 4;
     for (uint32_t i = length - 1; i > 0; i--, point >>= 6) out[i] = (char)(0x80 | (point & 0x3f));
-    out[0] = (char)((0xf00u >> length & 0xf0u) | point);    /* 110..., 1110..., 11110... */
+    out[0] = (char)((0xf00u >> length & 0xf0u) | point); /* The lead byte starts with 110, 1110 or 11110. */
     return length;
 }

@@ -1,3 +1,4 @@
+/* Exposes the version and commit that the build system defines. */
 #include "common/base/version.h"
 
 const char *version_text(void)

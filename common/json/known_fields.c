@@ -1,3 +1,4 @@
+/* Checks user input for unknown fields and suggests the closest valid name. */
 #include "common/json/known_fields.h"
 
 #include <stdio.h>
@@ -6,7 +7,7 @@
 
 int known_fields_check(const struct json *object, const char *known, const char *where, struct text_builder *why)
 {
-    if (!json_is(object, JSON_OBJECT)) return 0;              /* whoever reads it says so */
+    if (!json_is(object, JSON_OBJECT)) return 0; /* The caller reports a wrong type. */
     for (const struct json *member = json_first(object); member != NULL; member = json_next(member)) {
         struct nearest nearest = nearest_start(text_of(json_key(member)));
         struct text rest = text_of(known), name = { 0 };
@@ -17,7 +18,7 @@ int known_fields_check(const struct json *object, const char *known, const char 
             nearest_offer(&nearest, name);
         }
         text_builder_clear(why);
-        text_append_format(why, "%s%.64s is no field here", where, json_key(member));
+        text_append_format(why, "%s%.64s is not a known field", where, json_key(member));
         nearest_append(&nearest, "", why);
         return ERR_INVALID;
     }

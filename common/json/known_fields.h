@@ -1,10 +1,11 @@
-/* Which fields people may write in what they send: a misspelt one is refused with the nearest, where ignoring it would be silent. What was
- * stored or replicated is read without this: another version may have written it. */
+/* Rejects unknown fields in user input and suggests the closest valid name, so that typos are not silently ignored. Do
+ * not use these checks on stored or replicated documents, which another version of perun may have written. */
 #pragma once
 
 #include "common/json/value.h"
 
-/* `known`: names separated by blanks. ERR_INVALID with a sentence that begins with `where` ("pipelines[3]."). */
+/* Checks that every field of `object` is listed in `known`, a space-separated list of names. Otherwise returns
+ * ERR_INVALID and replaces *why with an error message that starts with the path `where`, such as "pipelines[3].". */
 MUST_CHECK int known_fields_check(const struct json *object, const char *known, const char *where, struct text_builder *why);
-/* The same of each object in a list that is called `name`. */
+/* Calls known_fields_check on each object in `list`. Error messages refer to the list as `name`. */
 MUST_CHECK int known_fields_check_list(const struct json *list, const char *known, const char *name, struct text_builder *why);

@@ -1,14 +1,15 @@
-/* Reading decimals. Up to 15 digits: one division of two exact doubles, correctly rounded. Up to 19 digits and 27 decimal places
- * either way: one product or quotient of integers, exact in 128 bits, rounded once. The rest, which real messages hardly hold,
- * is strtod's work on a bounded copy. */
+/* Parses decimal numbers with correct rounding, using the cheapest of three methods:
+ * - Up to 15 digits: one division of two exactly representable doubles.
+ * - Up to 19 digits with a decimal exponent from -27 to 27: one 128-bit multiplication or division, rounded once.
+ * - Anything else (rare in real messages): strtod on a copy of bounded length. */
 #include "common/json/number_short.h"
 
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#define DIGITS_MAX 800                                      /* 767 digits decide any double; later ones only break ties */
-#define FRACTION_MAX 16                                     /* of what parse_short reads; up to 10^22 a double holds exactly */
+#define DIGITS_MAX 800 /* 767 digits determine any double. Further digits only break rounding ties. */
+#define FRACTION_MAX 16 /* Maximum decimal places on the fast path. Powers of ten up to 10^22 are exact in a double. */
 
 const double number_powers_of_ten[FRACTION_MAX + 1] = { 1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16 };
 
@@ -37,14 +38,14 @@ size_t number_length(const char *at, const char *end)
     return (size_t)(at - start);
 }
 
-struct decimal {                                            /* digits * 10^exponent */
-    uint64_t mantissa;                                      /* the first 19 significant digits */
-    int digits;                                             /* significant digits seen */
+struct decimal { /* Represents significant digits * 10^exponent. */
+    uint64_t mantissa; /* The first 19 significant digits. */
+    int digits; /* Number of significant digits, at most DIGITS_MAX. */
     int64_t exponent;
     bool is_negative;
-    bool is_integer;                                        /* neither fraction nor exponent */
-    char kept[DIGITS_MAX + 1];                              /* filled only when `digits` passes 19 */
-    bool has_more;                                          /* a digit that is not 0 was not kept */
+    bool is_integer; /* The number has no fraction and no exponent. */
+    char kept[DIGITS_MAX + 1]; /* The significant digits as characters, for the strtod fallback. */
+    bool has_more; /* A nonzero digit beyond DIGITS_MAX was dropped. */
 };
 
 static void decimal_push(struct decimal *d, char digit, bool is_fraction)
@@ -105,7 +106,8 @@ static double decimal_by_strtod(struct decimal *d)
     char copy[DIGITS_MAX + 32];
     size_t length = (size_t)d->digits;
     memcpy(copy, d->kept, length);
-    if (d->has_more) copy[length++] = '1';                  /* sticky: decides only ties */
+    /* Append a sticky digit in place of the dropped digits, so that ties round correctly. */
+    if (d->has_more) copy[length++] = '1';
     int64_t exponent = d->exponent - d->has_more;
     snprintf(copy + length, sizeof copy - length, "e%lld", (long long)exponent);
     return strtod(copy, NULL);
@@ -121,8 +123,9 @@ static inline struct number float_of(bool is_negative, double value)
     return (struct number){ .kind = NUMBER_FLOAT, .f = is_negative ? -value : value };
 }
 
-/* ---- up to 19 digits ---- */
-/* The double nearest to exact * 2^exponent, ties to even, of more than 53 bits and far from the ends of doubles. */
+/* ---- Numbers of up to 19 digits ---- */
+/* Rounds exact * 2^exponent to the nearest double, ties to even. `exact` must have more than 53 significant bits, and
+ * the result must not be close to overflow or underflow. */
 static double round_wide(uint128 exact, int exponent)
 {
     uint64_t high = (uint64_t)(exact >> 64);
@@ -134,10 +137,11 @@ static double round_wide(uint128 exact, int exponent)
     uint64_t power_bits = (uint64_t)(1023 + dropped + exponent) << 52;
     double power;
     memcpy(&power, &power_bits, sizeof power);
-    return (double)kept * power;                            /* both exact, and so is the product */
+    return (double)kept * power; /* Both factors and their product are exact. */
 }
 
-/* mantissa * 10^exponent, correctly rounded: 5^27 is the last power of five below 2^64. */
+/* Returns mantissa * 10^exponent, correctly rounded. The exponent must be from -27 to 27, because 5^27 is the largest
+ * power of five below 2^64. */
 static double scale_exactly(uint64_t mantissa, int exponent)
 {
     int shift = __builtin_clzll(mantissa);
@@ -147,7 +151,8 @@ static double scale_exactly(uint64_t mantissa, int exponent)
     return round_wide(quotient | (quotient * divisor != numerator), exponent - shift - 64);
 }
 
-__attribute__((noinline)) static struct number parse_long(struct text source)   /* apart: its stack costs the short ones */
+/* Slow path. It is not inlined because its large stack frame would slow down the fast path. */
+__attribute__((noinline)) static struct number parse_long(struct text source)
 {
     struct decimal d;
     decimal_parse(&d, source);
@@ -161,7 +166,7 @@ __attribute__((noinline)) static struct number parse_long(struct text source)   
     return float_of(d.is_negative, value);
 }
 
-/* Up to 15 digits without exponent. */
+/* Handles numbers of up to about 15 digits without an exponent directly, and passes the rest to parse_long. */
 struct number number_parse(struct text source)
 {
     struct number_short simple;

@@ -1,4 +1,4 @@
-/* Numbers of JSON text: decimal to int64 or double and back, exact in both directions. */
+/* Exact conversion between JSON numbers and int64 or double. All functions are thread-safe. */
 #pragma once
 
 #include <stdbool.h>
@@ -6,31 +6,33 @@
 
 #include "common/base/text.h"
 
-enum number_kind { NUMBER_INT, NUMBER_FLOAT, NUMBER_OVERFLOW };   /* overflow: beyond the largest double */
+enum number_kind { NUMBER_INT, NUMBER_FLOAT, NUMBER_OVERFLOW }; /* NUMBER_OVERFLOW: too large for a double. */
 
-struct number {               /* as large as two registers */
+struct number { /* A parsed number. The struct is small enough to be returned in two registers. */
     enum number_kind kind;
     union {
-        int64_t i;            /* NUMBER_INT */
-        double f;             /* NUMBER_FLOAT; finite */
+        int64_t i; /* Set for NUMBER_INT. */
+        double f; /* Set for NUMBER_FLOAT. Always finite. */
     };
 };
 
-/* `source` must follow the JSON grammar of numbers. Without fraction and exponent and within int64 it is an int, else a
- * correctly rounded double. */
+/* Parses `source`, which must be a valid JSON number. Returns an integer if the number has no fraction or exponent and
+ * fits in int64. Otherwise returns the correctly rounded double, or NUMBER_OVERFLOW. */
 struct number number_parse(struct text source);
-/* Length of the JSON number at the start of [at, end), 0 if there is none. */
+/* Returns the length of the JSON number at the start of [at, end), or 0 if there is no valid number. */
 size_t number_length(const char *at, const char *end);
 
-#define NUMBER_TEXT_BYTES 40                                /* what both functions below may write; the text is shorter */
-/* Return the length. The float must be finite: the shortest decimal that reads back, plain with at least one decimal for 0 and
- * 1e-5 <= |x| < 1e16, else like 1.5e300. */
+/* Buffer size for the formatting functions, which may write scratch bytes past the end of the result. */
+#define NUMBER_TEXT_BYTES 40
+/* These functions write a NUL-terminated number to `out` and return its length. A double must be finite, and is written
+ * as the shortest decimal that round-trips. Zero and 1e-5 <= |x| < 1e16 use fixed notation with at least one decimal
+ * place. Other values use scientific notation, such as 1.5e300. */
 size_t number_format_i64(int64_t value, char out[NUMBER_TEXT_BYTES]);
 size_t number_format_f64(double value, char out[NUMBER_TEXT_BYTES]);
-/* Is the JSON number written as these functions would write what it means? Then a copy of it needs neither. False may also mean
- * that it was too long to see at once. */
+/* True if parsing and reformatting `source` would produce the same bytes, so the caller can simply copy them. May
+ * return a false negative for long numbers. */
 bool number_is_shortest(struct text source);
 
-/* 5^0 to 5^27: what fits in 64 bits. */
+/* The powers 5^0 to 5^27. Higher powers do not fit in 64 bits. */
 #define NUMBER_POWER_OF_FIVE_MAX 27
 extern const uint64_t number_powers_of_five[NUMBER_POWER_OF_FIVE_MAX + 1];

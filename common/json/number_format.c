@@ -1,7 +1,11 @@
-/* Writing numbers. The shortest decimal of a double: multiply the borders of what rounds to it by a power of ten that leaves about
- * 17 digits, and take the candidate between them that ends in a zero, or else the nearer neighbour (Raffaele Giulietti, "The
- * Schubfach way to render doubles", 2022). From 1e-11 to 1e16 the powers needed are those that fit in 64 bits, so all is done in
- * exact integers instead of his tables; the rest, which real messages hardly hold, is searched with the C library. */
+/* Formats integers and doubles as decimal strings.
+ *
+ * The shortest decimal for a double is found as in Raffaello Giulietti, "The Schubfach way to render doubles", 2022.
+ * The bounds of the rounding interval are scaled by a power of ten to about 17 digits. The result is the multiple of
+ * ten inside the interval if there is one, and otherwise the nearest integer.
+ *
+ * For values from 1e-11 to 1e16 the required powers fit in 64 bits, so exact integer arithmetic replaces the paper's
+ * tables. Other values are rare in real messages and fall back to a search with snprintf and strtod. */
 #include "common/json/number_short.h"
 
 #include <math.h>
@@ -16,18 +20,21 @@ const uint64_t number_powers_of_five[NUMBER_POWER_OF_FIVE_MAX + 1] = {
     UINT64_C(1490116119384765625), UINT64_C(7450580596923828125),
 };
 
-/* ---- digits ---- */
-/* The eight digits of a number below 10^8, the first one lowest: number_join_digits the other way, halves, pairs, digits. */
+/* ---- Integer formatting ---- */
+/* Splits a number below 10^8 into eight digits, one per byte, with the leading digit in the lowest byte. This is the
+ * inverse of number_join_digits. */
 static inline uint64_t split_digits(uint32_t value)
 {
     uint64_t halves = value / 10000 | (uint64_t)(value % 10000) << 32;
-    uint64_t hundreds = (halves * 5243 >> 19) & UINT64_C(0x0000007f0000007f);            /* / 100, as far as needed */
+    /* Divide each half by 100. Exact for values below 10000. */
+    uint64_t hundreds = (halves * 5243 >> 19) & UINT64_C(0x0000007f0000007f);
     uint64_t pairs = hundreds | (halves - hundreds * 100) << 16;
-    uint64_t tens = (pairs * 103 >> 10) & UINT64_C(0x000f000f000f000f);                  /* / 10 */
+    uint64_t tens = (pairs * 103 >> 10) & UINT64_C(0x000f000f000f000f); /* Divide each pair by 10. */
     return tens | (pairs - tens * 10) << 8;
 }
 
-/* Of eight digits those behind the leading zeros, but the last `kept` anyway. Returns how many; eight bytes are written. */
+/* Writes the result of split_digits without leading zeros, but with at least `min_digits` digits. Returns the number of
+ * digits. Always overwrites eight bytes. */
 static inline size_t write_first_digits(char *out, uint64_t digits, unsigned kept)
 {
     unsigned zeros = (unsigned)__builtin_ctzll(digits | UINT64_C(1) << 8 * (8 - kept)) / 8;
@@ -46,7 +53,7 @@ __attribute__((noinline)) static size_t write_many_digits(char *out, uint64_t va
     return count + write_first_digits(out + count, split_digits((uint32_t)(value - upper * EIGHT_DIGITS)), 8);
 }
 
-/* Returns how many digits; up to seven bytes behind them are written, too. */
+/* Writes `value` in decimal and returns the number of digits. May overwrite up to seven bytes after the digits. */
 static inline size_t write_digits(char *out, uint64_t value)
 {
     return value < EIGHT_DIGITS ? write_first_digits(out, split_digits((uint32_t)value), 1) : write_many_digits(out, value);
@@ -61,13 +68,14 @@ size_t number_format_i64(int64_t value, char out[NUMBER_TEXT_BYTES])
     return length;
 }
 
-/* ---- the shortest decimal ---- */
-struct decimal {                                            /* digits * 10^exponent */
+/* ---- Shortest decimal (Schubfach) ---- */
+struct decimal { /* Represents digits * 10^exponent. */
     uint64_t digits;
     int exponent;
 };
 
-/* factor * power / 2^shift, shift < 64; its last bit is set if anything was cut off, which is all that comparing with even numbers needs. */
+/* Returns factor * power / 2^shift, for shift < 64. The lowest bit is set if the division was inexact (round to odd),
+ * which keeps comparisons with even numbers exact. */
 static uint64_t scale_down(uint64_t factor, uint64_t power, int shift)
 {
     uint128 product = (uint128)factor * power;
@@ -75,8 +83,9 @@ static uint64_t scale_down(uint64_t factor, uint64_t power, int shift)
     return high << 1 << (63 - shift) | low >> shift | (low << 1 << (63 - shift) != 0);
 }
 
-/* value = c * 2^q, positive; false if it is beyond what exact integers reach. Names as in the paper: everything is 4 * value /
- * 10^k; vbl and vbr are the borders of what rounds to the value, s and t the neighbours, sp10 and tp10 those that end in 0. */
+/* Finds the shortest decimal for the positive value c * 2^q. Returns false if the value is outside the range of the
+ * integer method. Variable names follow the Schubfach paper: vb is 4 * value / 10^k, vbl and vbr bound the rounding
+ * interval, s and t are the adjacent integers, and sp10 and tp10 are the adjacent multiples of ten. */
 static bool find_exactly(struct decimal *d, double value)
 {
     uint64_t bits;
@@ -84,8 +93,10 @@ static bool find_exactly(struct decimal *d, double value)
     uint64_t fraction = bits & ((UINT64_C(1) << 52) - 1), c = fraction | UINT64_C(1) << 52;
     int q = (int)(bits >> 52) - 1075;
     if (q < -89 || q > 3) return false;
-    bool is_regular = fraction != 0;                        /* else the gap below is half the gap above */
-    int k = (int)((q * INT64_C(661971961083) - (is_regular ? 0 : INT64_C(274743187321))) >> 41);   /* floor(log10(2^q)), or of 3/4 2^q */
+    /* At a power of two, the gap to the previous double is half the gap to the next. */
+    bool is_regular = fraction != 0;
+    /* k = floor(log10(2^q)), or floor(log10(3/4 * 2^q)) at a power of two. */
+    int k = (int)((q * INT64_C(661971961083) - (is_regular ? 0 : INT64_C(274743187321))) >> 41);
     uint64_t power = number_powers_of_five[-k], open = c & 1;
     int up = q - k > 0 ? q - k : 0, down = up > 0 ? 0 : k - q;
     uint64_t vb = scale_down(c << 2 << up, power, down), vbr = scale_down(((c << 2) + 2) << up, power, down);
@@ -93,15 +104,16 @@ static bool find_exactly(struct decimal *d, double value)
     uint64_t s = vb >> 2, sp10 = s / 10 * 10, tp10 = sp10 + 10, t = s + 1;
     bool is_sp10_in = vbl + open <= sp10 << 2, is_tp10_in = (tp10 << 2) + open <= vbr;
     bool is_s_in = vbl + open <= s << 2, is_t_in = (t << 2) + open <= vbr;
-    bool is_s_nearer = vb + (s & 1) <= (s + t) << 1;        /* of two that are as near the even one */
+    bool is_s_nearer = vb + (s & 1) <= (s + t) << 1; /* Ties go to the even candidate. */
     uint64_t shorter = sp10 + 10 * (uint64_t)is_tp10_in, neighbour = t - (is_s_in == is_t_in ? is_s_nearer : is_s_in);
-    uint64_t is_shorter = 0 - (uint64_t)(is_sp10_in != is_tp10_in);            /* all bits: a branch would be guessed wrong every other time */
+    /* Select with a bit mask, because a branch would be mispredicted half of the time. */
+    uint64_t is_shorter = 0 - (uint64_t)(is_sp10_in != is_tp10_in);
     *d = (struct decimal){ (shorter & is_shorter) | (neighbour & ~is_shorter), k };
     return true;
 }
 
-/* ---- the same by search ---- */
-static struct decimal decimal_of(const char *source)       /* "d.ddde+xx" */
+/* ---- Shortest decimal (fallback search) ---- */
+static struct decimal decimal_of(const char *source) /* Parses printf output of the form "d.ddde+xx". */
 {
     struct decimal d = { 0 };
     const char *at = source, *point = strchr(source, '.');
@@ -111,15 +123,15 @@ static struct decimal decimal_of(const char *source)       /* "d.ddde+xx" */
     return d;
 }
 
-/* The next decimal above, of the same length. Needed where the gap below a power of two is half the gap above: there the
- * nearest decimal may read back as the neighbour below while the next one reads back right. */
+/* Increments the last digit of a number in scientific notation. At a power of two the rounding interval is asymmetric,
+ * so the nearest decimal may fail to round-trip while the next higher decimal succeeds. */
 static void digits_increment(char *text)
 {
     char *at = strchr(text, 'e');
     while (--at >= text) {
         if (*at == '.') continue;
         if (++*at <= '9') return;
-        *at = '0';                                          /* all nines: then no power of two is near */
+        *at = '0'; /* A carry out of the first digit can be ignored, because it does not occur near a power of two. */
     }
 }
 
@@ -135,12 +147,13 @@ __attribute__((noinline)) static struct decimal search(double value)
     return decimal_of(text);
 }
 
-/* ---- text ---- */
-/* 0.ddd or ddd.ddd, of at most 17 digits: `out` has them all. */
+/* ---- Double formatting ---- */
+/* Inserts the decimal point into the `count` digits (at most 17) in `out`, giving 0.ddd or ddd.ddd. Returns the new
+ * length. */
 static size_t insert_point(char *out, size_t count, int point)
 {
     if (point <= 0) {
-        size_t before = (size_t)(2 - point);                /* at most six: 1e-5 */
+        size_t before = (size_t)(2 - point); /* At most 6, because values below 1e-5 use scientific notation. */
         memmove(out + before, out, count);
         memcpy(out, "0.0000", before);
         return before + count;
@@ -171,8 +184,9 @@ __attribute__((noinline)) static size_t write_decimal(char *out, struct decimal 
     return is_plain ? insert_point(out, count, point) : insert_exponent(out, count, point - 1);
 }
 
-/* What computing mostly gives: from 1 to below 10^8, with more than nine digits. They are 16 or 17 by chance, so nothing branches on that, and
- * nothing that was written is read again. 0: it is another number. */
+/* Fast path for typical results of arithmetic: values in [1, 10^8) with more than nine significant digits. Returns the
+ * length, or 0 for other values. For speed, it never reads its output back and does not branch on whether there are 16
+ * or 17 digits, which is unpredictable. */
 static inline size_t write_long(char *out, struct decimal d)
 {
     bool has_16 = d.digits < EIGHT_DIGITS * EIGHT_DIGITS;
@@ -190,8 +204,9 @@ static inline size_t write_long(char *out, struct decimal d)
     return 18 - (size_t)__builtin_clzll(last) / 8;
 }
 
-/* At most three decimals, as most devices send. A decimal of at most 15 digits survives the way to double and back, so two of them never mean the
- * same double: without zeros at its end it is the shortest. 0: it has more. */
+/* Fast path for values with at most three decimal places, which most devices send. Returns the length, or 0 for other
+ * values. Distinct decimals of up to 15 digits map to distinct doubles, so removing trailing zeros gives the shortest
+ * form. */
 static size_t write_short(char *out, double value)
 {
     if (!(value >= 0.001 && value < 1e12)) return 0;
@@ -202,7 +217,8 @@ static size_t write_short(char *out, double value)
     size_t point = before + write_first_digits(out + before, digits, upper == 0 ? 4 : 8) - 3;
     uint32_t fraction = (uint32_t)((digits | NUMBER_EVERY_BYTE * '0') >> 40 << 8) | '.';
     memcpy(out + point, &fraction, sizeof fraction);
-    return point + 4 - (size_t)__builtin_clzll(digits | UINT64_C(1) << 40) / 8;           /* of the zeros at its end one may stay */
+    /* Drop trailing zeros, but keep at least one decimal place. */
+    return point + 4 - (size_t)__builtin_clzll(digits | UINT64_C(1) << 40) / 8;
 }
 
 __attribute__((noinline)) static size_t write_any(char *out, double magnitude)
@@ -225,15 +241,15 @@ size_t number_format_f64(double value, char out[NUMBER_TEXT_BYTES])
     return sign + length;
 }
 
-/* ---- written so already ---- */
-/* A decimal of at most 15 digits survives the way to double and back, so two of them never mean the same double: without zeros
- * at its end it is the shortest. */
+/* ---- Canonical form check ---- */
+/* Distinct decimals of up to 15 digits map to distinct doubles. Such a decimal is therefore in shortest form if it has
+ * no redundant trailing zeros. */
 bool number_is_shortest(struct text source)
 {
     const char *at = source.data, *end = at + source.length;
     bool is_negative = *at == '-';
     at += is_negative;
-    if (end - at > 16) return false;                        /* 15 digits and a point */
+    if (end - at > 16) return false; /* Allow at most 15 digits and a decimal point. */
     const char *first = at;
     size_t length = (size_t)(end - at);
     if (length <= NUMBER_SHORT_DIGITS && number_others_than_digits(number_load_digits(at, length)) == 0) return !(is_negative && *first == '0');
@@ -244,5 +260,6 @@ bool number_is_shortest(struct text source)
     while (at < end && (unsigned)*at - '0' < 10) at++;
     if (at != end) return false;
     if (end[-1] == '0') return end - fraction == 1;
-    return *first != '0' || end - fraction <= 5 || memcmp(fraction, "00000", 5) != 0;   /* below 1e-5 there is an exponent */
+    /* Values below 1e-5 are formatted in scientific notation. */
+    return *first != '0' || end - fraction <= 5 || memcmp(fraction, "00000", 5) != 0;
 }

@@ -1,6 +1,6 @@
-/* Two walks over JSON text: a strict one, which trusts nothing and stops at the first fault, and a lax one over text that the
- * strict one has accepted. Both are iterative: a bit per nesting level says whether it is an object. Strings are skipped sixteen
- * or eight bytes at a time (see word_stops), which is where the time goes. */
+/* The strict parser for scan.h. It validates untrusted JSON and stops at the first error. It does not recurse, but
+ * tracks nesting with one bit per level (object or array). Most of the time is spent in strings, so they are scanned 16
+ * or 8 bytes at a time. */
 #include "common/json/scan.h"
 
 #ifdef __SSE2__
@@ -13,15 +13,15 @@
 #include "common/json/number.h"
 #include "common/json/shape.h"
 
-/* ---- names ---- */
+/* ---- Field name lookup ---- */
 struct scan_keys {
-    struct scan_reader reader;               /* first: scan_event; owns the shapes of the last events */
+    struct scan_reader reader; /* Must be the first member, because scan_event casts to it. Owns the shape cache. */
     uint32_t count;
     uint32_t name_bytes_max;
     uint32_t mask;
-    uint32_t *slots;          /* open addressing: index + 1; 0 is free */
+    uint32_t *slots; /* Hash table with open addressing. A slot holds the name's index + 1, or 0 if empty. */
     struct text *names;
-    const struct scan_path *paths;           /* borrowed */
+    const struct scan_path *paths; /* Borrowed from the caller. */
     uint32_t paths_count;
 };
 
@@ -55,7 +55,7 @@ struct scan_keys *scan_keys_create(const struct text *names, uint32_t count)
     for (uint32_t i = 0; i < count; i++) {
         keys->names[i] = text_slice(mem_strndup(names[i].data, names[i].length), names[i].length);
         if (names[i].length > keys->name_bytes_max) keys->name_bytes_max = (uint32_t)names[i].length;
-        if (names[i].length == 0) continue;                 /* the empty name is compared by itself: it has no bytes to hash */
+        if (names[i].length == 0) continue; /* The empty name cannot be hashed, so it is found by linear search. */
         uint32_t slot = name_slot(name_hash(names[i].data, names[i].length)) & keys->mask;
         while (keys->slots[slot] != 0) slot = (slot + 1) & keys->mask;
         keys->slots[slot] = i + 1;
@@ -114,9 +114,10 @@ static uint32_t find_hashed(const struct scan_keys *keys, struct text key)
     return UINT32_MAX;
 }
 
-#define ESCAPED_PER_BYTE 6u               /* at most, as in \u0041 */
+#define ESCAPED_PER_BYTE 6u /* Longest escape sequence per decoded byte, as in \u0041. */
 
-/* Decoded first, so that many names cost no more than few; a key that is longer than any name can be spelt is none of them. */
+/* Looks up a key that contains escapes. The key is decoded first so that the hash table can be used. A key longer than
+ * the fully escaped form of the longest name cannot match. */
 static uint32_t find_escaped(const struct scan_keys *keys, const struct scan_value *key)
 {
     char name[ESCAPED_PER_BYTE * LIMIT_VPL_IDENTIFIER_BYTES_MAX];
@@ -134,22 +135,24 @@ static uint32_t find_key(const struct scan_keys *keys, const struct scan_value *
     return keys->count <= KEYS_COMPARED_MAX ? find_among_few(keys, &key->text) : find_hashed(keys, key->text);
 }
 
-/* ---- strings ---- */
+/* ---- Strings ---- */
 #define EVERY_BYTE UINT64_C(0x0101010101010101)
 #define TOP_BITS UINT64_C(0x8080808080808080)
 
-static uint64_t bytes_zero(uint64_t word)                   /* marks the lowest byte that is 0; may also mark bytes above that one */
+/* Sets the top bit of the lowest zero byte. Higher bytes may be false positives. */
+static uint64_t bytes_zero(uint64_t word)
 {
     return (word - EVERY_BYTE) & ~word & TOP_BITS;
 }
 
-static uint64_t word_stops(uint64_t word)                   /* marks the lowest quote, backslash or control character */
+/* Sets the top bit of the lowest byte that is a quote, backslash or control character. */
+static uint64_t word_stops(uint64_t word)
 {
     uint64_t control = (word - EVERY_BYTE * 0x20) & ~word & TOP_BITS;
     return control | bytes_zero(word ^ EVERY_BYTE * '"') | bytes_zero(word ^ EVERY_BYTE * '\\');
 }
 
-static uint64_t load_word(const char *at)                   /* the first byte is the lowest */
+static uint64_t load_word(const char *at) /* Loads eight bytes in little-endian order. */
 {
     uint64_t word;
     memcpy(&word, at, 8);
@@ -178,7 +181,8 @@ static const char *skip_plain(const char *at, const char *end)
     return at;
 }
 
-static const char *skip_escape(const char *at, const char *end)   /* at stands on the backslash; NULL if it is none of JSON's */
+/* Skips the escape sequence whose backslash is at `at`. Returns NULL if the sequence is invalid. */
+static const char *skip_escape(const char *at, const char *end)
 {
     if (end - at < 2) return NULL;
     switch (at[1]) {
@@ -192,7 +196,8 @@ static const char *skip_escape(const char *at, const char *end)   /* at stands o
     }
 }
 
-/* `at` stands behind the opening quote. Returns the place behind the closing one, NULL if there is none or the text is bad. */
+/* Reads a string, starting after its opening quote. Returns the position after the closing quote, or NULL if the string
+ * is invalid or unterminated. */
 static const char *read_string(const char *at, const char *end, struct scan_value *out)
 {
     const char *start = at;
@@ -223,11 +228,11 @@ static inline const char *skip_blanks(const char *at, const char *end)
     return at;
 }
 
-/* ---- the strict walk ---- */
+/* ---- Strict parser ---- */
 struct strict {
     const char *at;
     const char *end;
-    enum scan_status status;  /* the first fault */
+    enum scan_status status; /* The first error, or SCAN_OK. */
 };
 
 static bool fail(struct strict *s, enum scan_status status)
@@ -266,7 +271,8 @@ static bool read_scalar(struct strict *s, struct scan_value *out)
     return true;
 }
 
-static bool read_key(struct strict *s, struct scan_value *key)   /* the name and the colon; blanks before it are skipped already */
+/* Reads a field name and its colon. The caller must skip leading whitespace. */
+static bool read_key(struct strict *s, struct scan_value *key)
 {
     if (s->at == s->end || *s->at != '"') return fail(s, SCAN_MALFORMED);
     const char *at = read_string(s->at + 1, s->end, key);
@@ -277,8 +283,8 @@ static bool read_key(struct strict *s, struct scan_value *key)   /* the name and
     return true;
 }
 
-/* Behind a value: takes the closing brackets that follow and then a comma with what an object needs behind it. False at a
- * fault, or with *depth 0 when the outermost container has ended. */
+/* Consumes the closing brackets after a value, then the comma and, in an object, the next key. Returns false on error
+ * or when the outermost container has ended (*depth is 0). */
 static bool close_containers(struct strict *s, uint64_t *objects, uint32_t *depth)
 {
     struct scan_value key;
@@ -297,7 +303,8 @@ static bool close_containers(struct strict *s, uint64_t *objects, uint32_t *dept
     }
 }
 
-/* Opens containers as long as one follows the other. True if a scalar is next; false at a fault or an empty container. */
+/* Consumes consecutive opening brackets. Returns true if a scalar must follow, and false on error or at an empty
+ * container. */
 static bool open_containers(struct strict *s, uint64_t *objects, uint32_t *depth, uint32_t depth_max, bool *is_empty)
 {
     struct scan_value key;
@@ -334,7 +341,8 @@ static bool read_container(struct strict *s, uint32_t depth_max, struct scan_val
     return true;
 }
 
-/* One value at s->at. `depth_max` more levels may open (at most 64: the bits of a word). */
+/* Reads the value at s->at, allowing `depth_max` levels of nesting. The limit is at most 64, because the nesting stack
+ * is one 64-bit word. */
 static inline bool read_value(struct strict *s, uint32_t depth_max, struct scan_value *out)
 {
     bool is_container = s->at < s->end && (*s->at == '{' || *s->at == '[');
@@ -372,8 +380,8 @@ enum scan_status scan_document(struct text source, struct scan_value *out)
     return SCAN_OK;
 }
 
-/* ---- events ---- */
-struct top_level {                                          /* what the top level of a message says about itself */
+/* ---- Events ---- */
+struct top_level { /* The top-level fields that determine the event type and whether the message is an envelope. */
     struct scan_value event_type;
     struct scan_value type;
     struct scan_value data;
@@ -409,7 +417,7 @@ static bool is_name(const struct scan_value *value)
     return (value->kind == SCAN_STRING || value->kind == SCAN_ESCAPED) && value->text.length > 0;
 }
 
-/* The members of the outermost object; s->at stands behind its brace. */
+/* Reads the fields of the outermost object, starting after its opening brace. */
 static bool read_members(struct strict *s, const struct scan_keys *keys, struct top_level *top, struct scan_value *values)
 {
     s->at = skip_blanks(s->at, s->end);
@@ -456,7 +464,9 @@ static enum scan_status read_envelope(const struct scan_keys *keys, const struct
     return SCAN_OK;
 }
 
-static enum scan_status check_no_object(struct text payload)   /* it is malformed unless some other JSON value stands there */
+/* Classifies a payload that is not an object. Returns SCAN_NOT_OBJECT for other valid JSON, and otherwise the parse
+ * error. */
+static enum scan_status check_no_object(struct text payload)
 {
     struct scan_value value;
     enum scan_status status = scan_document(payload, &value);
@@ -510,7 +520,8 @@ enum scan_status scan_event_anew(struct scan_keys *keys, struct text payload, st
 {
     struct top_level names;
     enum scan_status status = read_event(keys, payload, &names, event, values);
-    /* Whether a string names the type depends on its being empty: what is said by an empty one is not said by the shape. */
+    /* Do not cache the shape if a type field is an empty string. A later message with the same shape could have a
+     * non-empty string there, which would change its event type. */
     if (status != SCAN_OK || is_empty_text(&names.event_type) || is_empty_text(&names.type) || !shapes_may_learn(keys->reader.shapes)) return status;
     for (uint32_t i = 0; i < keys->paths_count; i++)
         values[keys->count + i] = scan_path(&values[keys->paths[i].field], keys->paths[i].segments, keys->paths[i].segments_count);

@@ -1,5 +1,6 @@
-/* The hot-path JSON reader: one pass over a message validates all of it (RFC 8259, UTF-8, depth) and finds its event type and
- * the few members somebody asked for, as slices of the original bytes. Nothing is built, copied or allocated. */
+/* JSON scanner for event payloads on the hot path. It validates the whole message (RFC 8259, UTF-8, nesting depth) and
+ * extracts the event type and the requested fields. No tree is built. Results are slices of the input and stay valid as
+ * long as the input does. */
 #pragma once
 
 #include <stdbool.h>
@@ -13,95 +14,107 @@ enum scan_kind {
     SCAN_FALSE,
     SCAN_TRUE,
     SCAN_NUMBER,
-    SCAN_STRING,              /* text: between the quotes, without any backslash */
-    SCAN_ESCAPED,             /* the same with backslashes: scan_unescape */
-    SCAN_ARRAY,               /* text: with its brackets */
+    SCAN_STRING, /* A string without escapes. The slice excludes the quotes. */
+    SCAN_ESCAPED, /* A string with escapes. Decode it with scan_unescape. */
+    SCAN_ARRAY, /* The slice includes the brackets. */
     SCAN_OBJECT,
-    SCAN_UNREAD,              /* only of a path: not looked for */
+    SCAN_UNREAD, /* A nested field that has not been looked up yet. Use scan_path. */
 };
 
 struct scan_value {
-    struct text text;         /* a slice of the source */
+    struct text text; /* Points into the source. */
     enum scan_kind kind;
 };
 
-enum scan_status {            /* why a message is no event; pipeline_reject_reasons has the words */
+enum scan_status { /* Reasons for rejecting a message. Their names are in pipeline_reject_reasons. */
     SCAN_OK,
     SCAN_MALFORMED,
     SCAN_NOT_OBJECT,
     SCAN_NOT_UTF8,
-    SCAN_TOO_DEEP,            /* over LIMIT_PAYLOAD_DEPTH_MAX */
-    SCAN_TOO_LARGE,           /* over LIMIT_PAYLOAD_BYTES_MAX or LIMIT_PAYLOAD_MEMBERS_MAX */
+    SCAN_TOO_DEEP, /* Exceeds LIMIT_PAYLOAD_DEPTH_MAX. */
+    SCAN_TOO_LARGE, /* Exceeds LIMIT_PAYLOAD_BYTES_MAX or LIMIT_PAYLOAD_MEMBERS_MAX. */
 };
 
-/* ---- the names to look for ---- */
+/* ---- Fields to extract ---- */
 struct scan_keys;
 struct shapes;
-/* Copies the names, which must be distinct; a value is found at its name's place. Remembers what the last events looked like, so
- * each reader has one of its own, used by one thread at a time. The caller owns the result. */
+/* Creates a set of field names to extract. The names are copied and must be distinct. A scan stores the value of
+ * names[i] in values[i]. The set caches the layout of recent events, so each reader needs its own and only one thread
+ * may use it at a time. Free it with scan_keys_free. */
 struct scan_keys *scan_keys_create(const struct text *names, uint32_t count);
 void scan_keys_free(struct scan_keys *keys);
-/* Members of objects inside: of the value of names[field] the member segments[1], of that one segments[2], ... Their values follow
- * those of the names. They are found where a message looks like an earlier one; else they are SCAN_UNREAD, and scan_path finds them.
- * Once, before the first event; borrows the paths. */
+/* Path to a nested field: names[field], then segments[1], segments[2] and so on. The values of paths are stored after
+ * the values of top-level fields. If a message matches no cached layout, they may be SCAN_UNREAD and must be looked up
+ * with scan_path. */
 struct scan_path {
     uint32_t field;
     const struct text *segments;
-    uint32_t segments_count;  /* at least 2 */
+    uint32_t segments_count; /* At least 2. */
 };
+/* Adds nested fields to extract. Call it at most once, before the first event. The paths are borrowed. */
 void scan_keys_add_paths(struct scan_keys *keys, const struct scan_path *paths, uint32_t count);
-uint32_t scan_keys_count(const struct scan_keys *keys);     /* names and paths */
+uint32_t scan_keys_count(const struct scan_keys *keys); /* Returns the number of names plus paths. */
 
-/* ---- events ---- */
+/* ---- Events ---- */
 struct scan_event {
-    struct scan_value type;   /* `event_type` if it is a string that is not empty, else `type` if it is one, else missing */
-    struct text body;         /* the object whose members are the fields: all of it, or `data` of an envelope */
-    struct scan_value timestamp;    /* envelope: its `timestamp`, a field unless `data` has one; else missing */
+    /* The first of the fields `event_type` and `type` that is a non-empty string, or SCAN_MISSING. */
+    struct scan_value type;
+    struct text body; /* The object that contains the event's fields: the whole message, or `data` in an envelope. */
+    /* The envelope's `timestamp`, which counts as an event field. SCAN_MISSING if there is no envelope or `data` has
+     * its own timestamp. */
+    struct scan_value timestamp;
     bool is_envelope;
 };
-/* What looks like one of the last events is found at once (shape.h), anything else is walked strictly and remembered. */
-struct scan_reader {          /* how each scan_keys begins, so that the call for each event is no call */
+/* Fast path for messages with the same layout as a recent event (see shape.h). This struct is the first member of
+ * struct scan_keys and is exposed so that scan_event can be inlined. */
+struct scan_reader {
     bool (*find)(struct shapes *shapes, struct text payload, struct scan_event *event, struct scan_value *values);
     struct shapes *shapes;
 };
+/* Slow path of scan_event. Parses the message in full and may cache its layout. */
 MUST_CHECK enum scan_status scan_event_anew(struct scan_keys *keys, struct text payload, struct scan_event *event, struct scan_value *values);
-/* Writes scan_keys_count values: the members of the body with these names, missing ones as SCAN_MISSING. Of a repeated member
- * the last value counts. On failure *event and values are undefined. The slices live as long as `payload`. */
+/* Validates `payload` and stores scan_keys_count() field values in `values`. Absent fields are SCAN_MISSING. If a field
+ * occurs twice, the last value wins. On failure, *event and `values` are undefined. All slices point into `payload`. */
 MUST_CHECK static inline enum scan_status scan_event(struct scan_keys *keys, struct text payload, struct scan_event *event,
                                                      struct scan_value *values)
 {
     const struct scan_reader *reader = (const struct scan_reader *)keys;
     return reader->find(reader->shapes, payload, event, values) ? SCAN_OK : scan_event_anew(keys, payload, event, values);
 }
-/* The same by the strict walk alone, the definition of scan_event: slower, remembers nothing. */
+/* Reference implementation of scan_event. It always uses the strict parser and caches nothing, so it is slower. */
 MUST_CHECK enum scan_status scan_event_strictly(const struct scan_keys *keys, struct text payload, struct scan_event *event,
                                                 struct scan_value *values);
 
-/* The same for an object that is only fields: no type, no envelope; *body is the object. */
+/* Like scan_event_strictly, but does not look for an event type or an envelope. Sets *body to the whole object. */
 MUST_CHECK enum scan_status scan_fields(const struct scan_keys *keys, struct text source, struct text *body, struct scan_value *values);
 
-/* ---- any JSON text ---- */
-/* Validates one value with blanks around it; *out is that value. */
+/* ---- Arbitrary JSON ---- */
+/* Validates a single JSON value, optionally surrounded by whitespace, and stores it in *out. */
 MUST_CHECK enum scan_status scan_document(struct text source, struct scan_value *out);
 
-/* Is [at, quote) what may stand in front of a closing quote? `has_escapes` is set if there are any, and left as it was if not. */
+/* True if [at, quote) is valid content for a JSON string that ends at `quote`. Sets *has_escapes if the string contains
+ * escapes, and leaves it unchanged otherwise. */
 bool scan_is_string(const char *at, const char *quote, bool *has_escapes);
 
-/* The rest needs text that was validated before. */
-struct scan_cursor {          /* walks the members or elements of an array or object */
+/* ---- Access to validated JSON (these functions do not check their input) ---- */
+struct scan_cursor { /* Iterator over the elements of an array or the fields of an object. */
     const char *at;
     const char *end;
 };
 struct scan_cursor scan_cursor_of(struct text container);
 bool scan_next_element(struct scan_cursor *cursor, struct scan_value *value);
-/* `key` is a SCAN_STRING or SCAN_ESCAPED. */
+/* Reads the next field of an object, or returns false at the end. *key is SCAN_STRING or SCAN_ESCAPED. */
 bool scan_next_member(struct scan_cursor *cursor, struct scan_value *key, struct scan_value *value);
-/* The last member of that name, or SCAN_MISSING. */
+/* Returns the value of the last field called `name`, or SCAN_MISSING. */
 struct scan_value scan_member(struct text object, struct text name);
-/* Follows segments[1], segments[2], ... from a value. */
+/* Looks up a nested field of `from` by following segments[1], segments[2] and so on. Returns SCAN_MISSING if it does
+ * not exist. */
 struct scan_value scan_path(const struct scan_value *from, const struct text *segments, uint32_t segments_count);
-bool scan_text_equal(const struct scan_value *string, struct text other);   /* of SCAN_STRING and SCAN_ESCAPED, escapes resolved */
-/* Writes at most `escaped.length` bytes of UTF-8 and returns how many. A surrogate without its partner becomes U+FFFD. */
+/* Compares a SCAN_STRING or SCAN_ESCAPED value with `other`, after decoding escapes. */
+bool scan_text_equal(const struct scan_value *string, struct text other);
+/* Decodes escapes to UTF-8 and returns the number of bytes written, at most `escaped.length`. An unpaired surrogate
+ * becomes U+FFFD. */
 size_t scan_unescape(struct text escaped, char *out);
-/* Copies JSON text without the blanks outside strings; `out` holds at least source.length bytes. Returns the length. */
+/* Copies JSON to `out`, removing whitespace outside strings, and returns the length. `out` must hold source.length
+ * bytes. */
 size_t scan_compact(struct text source, char *out);

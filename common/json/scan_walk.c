@@ -1,4 +1,4 @@
-/* The lax half of scan.h: walks over text that was validated, and what is done with slices of it. */
+/* Iteration, field lookup and unescaping for JSON that the strict parser has already validated. See scan.h. */
 
 #include "common/base/utf8.h"
 #include "common/json/scan.h"
@@ -9,12 +9,13 @@ static const char *skip_blanks(const char *at, const char *end)
     return at;
 }
 
-static const char *string_end(const char *at, const char *end, bool *has_escapes)   /* from behind the quote to the closing one */
+/* Returns the position of a string's closing quote. `at` points just after the opening quote. */
+static const char *string_end(const char *at, const char *end, bool *has_escapes)
 {
     *has_escapes = false;
     for (;; at++) {
         const char *quote = memchr(at, '"', (size_t)(end - at));
-        if (quote == NULL) return end;                      /* cannot be in validated text; stays inside the bounds anyway */
+        if (quote == NULL) return end; /* Cannot happen for validated input, but stay within bounds anyway. */
         const char *back = memchr(at, '\\', (size_t)(quote - at));
         if (back == NULL) return quote;
         *has_escapes = true;
@@ -60,7 +61,8 @@ static const char *read_value(const char *at, const char *end, struct scan_value
 struct scan_cursor scan_cursor_of(struct text container)
 {
     if (container.length < 2) return (struct scan_cursor){ .at = container.data, .end = container.data };
-    return (struct scan_cursor){ .at = container.data + 1, .end = container.data + container.length - 1 };   /* inside the brackets */
+    /* Exclude the brackets. */
+    return (struct scan_cursor){ .at = container.data + 1, .end = container.data + container.length - 1 };
 }
 
 static const char *cursor_start(const struct scan_cursor *cursor)
@@ -108,7 +110,7 @@ struct scan_value scan_path(const struct scan_value *from, const struct text *se
     return at;
 }
 
-/* ---- escapes ---- */
+/* ---- Escape sequences ---- */
 static uint32_t read_hex4(const char *at)
 {
     uint32_t value = 0;
@@ -124,7 +126,7 @@ static bool is_between(uint32_t value, uint32_t low, uint32_t high)
     return value >= low && value <= high;
 }
 
-/* Decodes the escape at *at (on the backslash), moves behind it, writes its character. */
+/* Decodes the escape sequence at *at into `out` and advances *at past it. Returns the number of bytes written. */
 static size_t decode_escape(const char **at, const char *end, char *out)
 {
     char c = (*at)[1];

@@ -1,10 +1,11 @@
+/* Lookup, insertion and eviction for the cache of message layouts described in shape.h. */
 #include "common/json/shape.h"
 
 #include "common/base/mem.h"
 #include "common/json/shape_take.h"
 
-#define MISS_COST 16                                        /* learning takes as long as reading so many messages */
-#define PAUSE_MESSAGES 256u                                 /* without credit: so many go to the strict walk at once */
+#define MISS_COST 16 /* Learning a shape costs about as much as reading this many messages. */
+#define PAUSE_MESSAGES 256u /* Number of messages that bypass the cache after its credit runs out. */
 
 uint32_t shape_vectors_here(const struct shape_vectors *out[SHAPE_VECTORS])
 {
@@ -43,7 +44,7 @@ void shapes_free(struct shapes *shapes)
     free(shapes);
 }
 
-/* ---- reading ---- */
+/* ---- Cache lookup ---- */
 static void tell_escapes(struct scan_value *value)
 {
     if (value->kind == SCAN_STRING && memchr(value->text.data, '\\', value->text.length) != NULL) value->kind = SCAN_ESCAPED;
@@ -82,13 +83,14 @@ bool shapes_read_others(struct shapes *shapes, struct scan_event *event, struct 
     return false;
 }
 
-/* ---- learning ---- */
+/* ---- Learning new shapes ---- */
 bool shapes_may_learn(struct shapes *shapes)
 {
     if (shapes->marks_count == 0) return false;
     shapes->credit -= MISS_COST;
     if (shapes->credit >= 0) return true;
-    shapes->credit = SHAPES_CREDIT_MAX / 4;                 /* these messages are not alike: most of the time, do not even try */
+    /* The layouts vary too much for caching to help, so bypass the cache for a while. */
+    shapes->credit = SHAPES_CREDIT_MAX / 4;
     shapes->pause = PAUSE_MESSAGES;
     return false;
 }

@@ -1,13 +1,20 @@
-/* Messages of one source look alike: same members, same order, same blanks; only the scalars differ. A shape is what they have
- * in common, taken from a message that the strict walk accepted: the bytes between the scalars ("glue") and the kind of each
- * scalar. A message with the same glue and scalars of the same kinds is valid too, and its values stand where they stood in
- * the first one, counted from the scalars. So one comparison of a few bytes replaces the walk over a name, and every other
- * byte is still looked at: a shape accepts nothing that the strict walk refuses, and finds what it finds.
+/* Shape cache: a fast path for parsing messages that have the same layout as an earlier message.
  *
- * Two passes. The first finds the marks, the commas outside strings: between two of them is at most one scalar. It is only a guess (it
- * knows no escapes, and as long as no string has commas it looks for no strings), made 64 bytes at a time without a branch. The second
- * compares the bytes from each mark to the next with one step of the shape, and is the judge: every byte of the message belongs to
- * exactly one step. Because the marks say beforehand where each step begins, none waits for the one before. */
+ * Messages from one source usually have the same fields, order and whitespace, and differ only in their scalar values.
+ * A shape records this layout from a message that the strict parser (scan.c) accepted. It consists of the fixed bytes
+ * between the scalars and the type of each scalar. Any message with the same fixed bytes and valid scalars of the same
+ * types is also valid, and its fields are at known positions. Every byte is still checked, so a match gives the same
+ * result as the strict parser.
+ *
+ * Matching takes two passes:
+ * 1. Split the message into segments at the commas outside strings. A segment contains at most one scalar. This pass
+ *    handles 64 bytes at a time and is only a heuristic. It ignores escapes, and tracks quotes only after a mismatch or
+ *    a message with a comma in a string.
+ * 2. Check each segment against the shape. Every byte belongs to exactly one segment, so a wrong split can only cause a
+ *    mismatch. The segment boundaries are known in advance, which lets the CPU overlap the checks.
+ *
+ * Each segment also caches a few patterns, which give the allowed range of every byte (see shape_pattern.c). A cache is
+ * not thread-safe. */
 #pragma once
 
 #include <stdbool.h>
@@ -15,24 +22,25 @@
 
 #include "common/json/scan.h"
 
-#define SHAPE_GUESS_MAX 64u                                 /* bytes; longer steps are never guessed */
-#define SHAPE_BYTES_MIN 32u                                 /* of a message: vectors may be loaded from its end backwards */
+#define SHAPE_GUESS_MAX 64u /* Maximum length in bytes of a segment that can have a pattern. */
+#define SHAPE_BYTES_MIN 32u /* Minimum message length. A full vector must fit in the message. */
 #define SHAPE_STEPS_MAX 128u
-#define SHAPE_MARKS_MAX (SHAPE_STEPS_MAX + 1)               /* with one for the beginning of the message and one for its end */
-#define SHAPE_MARKS_ROOM 64u                                /* behind them: written whole blocks at a time */
-#define SHAPE_GUESSES 8u                                    /* a power of two */
+#define SHAPE_MARKS_MAX (SHAPE_STEPS_MAX + 1) /* Includes the start and the end of the message. */
+/* Extra array entries, because the limit on boundaries is only checked after each 64-byte block. */
+#define SHAPE_MARKS_ROOM 64u
+#define SHAPE_GUESSES 8u /* Patterns cached per segment. Must be a power of two. */
 
-/* ---- what a step is compared with ---- */
+/* ---- Segments and byte patterns ---- */
 enum shape_scalar {
-    SHAPE_STRING,             /* the glue has its quotes */
+    SHAPE_STRING, /* The quotes belong to the segment's prefix and suffix. */
     SHAPE_NUMBER,
-    SHAPE_WORD,               /* true, false, null */
-    SHAPE_NOTHING,            /* all of the step is glue */
+    SHAPE_WORD, /* true, false or null. */
+    SHAPE_NOTHING, /* The segment has only fixed bytes. */
 };
 
-/* A layout that a step had before: for each byte of its glue and its scalar the least value that leaves the scalar valid, and how many
- * more do. Bytes behind them may be anything. */
-#define SHAPE_SPAN 32u                                      /* bytes whose bounds share a cache line: mostly all of a step */
+/* A pattern gives the allowed range of each byte in a segment, from low[i] to low[i] + range[i]. A segment whose bytes
+ * are all in range is valid. Bytes past the end of the segment may have any value. */
+#define SHAPE_SPAN 32u /* The ranges for this many bytes fill one cache line. Most segments are shorter. */
 struct shape_span {
     unsigned char low[SHAPE_SPAN];
     unsigned char more[SHAPE_SPAN];
@@ -41,112 +49,126 @@ struct shape_guess {
     struct shape_span spans[SHAPE_GUESS_MAX / SHAPE_SPAN];
 };
 
-struct shape_step {           /* from one mark to the next: glue, a scalar, glue */
-    uint8_t lengths[SHAPE_GUESSES];          /* of the guesses; a guess's place is given by its length's lowest bits */
-    const char *glue;         /* of the shape: up to the scalar */
-    const char *tail;         /* of the shape: from behind the scalar to the next mark */
+struct shape_step { /* The part of a message between two boundaries: a fixed prefix, a scalar and a fixed suffix. */
+    /* Segment length for each cached pattern. The low bits of the length select the slot. */
+    uint8_t lengths[SHAPE_GUESSES];
+    const char *glue; /* Fixed bytes before the scalar. Owned by the shape. */
+    const char *tail; /* Fixed bytes after the scalar. Owned by the shape. */
     uint32_t glue_length;
     uint32_t tail_length;
-    uint32_t missed_at;       /* the last message that no guess fitted */
-    uint8_t scalar;           /* enum shape_scalar */
-    uint8_t credit;           /* used up by layouts that change all the time */
-    uint8_t unused[26];       /* the guesses begin cache lines */
+    uint32_t missed_at; /* Sequence number of the last message that matched no pattern. */
+    uint8_t scalar; /* An enum shape_scalar value. */
+    uint8_t credit; /* Decreases with frequent misses. Pattern caching is suspended at 0. */
+    uint8_t unused[26]; /* Aligns the patterns to a cache line. */
     struct shape_guess guesses[SHAPE_GUESSES];
 };
 
-extern const uint64_t shape_counted[2 * SHAPE_SPAN / 8];   /* a span of zeros, then one of ones */
-/* A step begins: no guesses. */
+/* 32 zero bytes followed by 32 0xff bytes. A load at an offset gives a mask that hides the first bytes of a vector. */
+extern const uint64_t shape_counted[2 * SHAPE_SPAN / 8];
+/* Clears the segment's cached patterns. */
 void shape_guess_none(struct shape_step *step);
-/* This is the step in a message whose number is given; no guess fitted. Perhaps the next message is like that. */
+/* Caches a pattern for the valid segment at `at`, which matched no existing pattern. `message` is the message's
+ * sequence number. */
 void shape_guess_learn(struct shape_step *step, uint32_t message, const char *at, size_t length);
 
-/* ---- one message ---- */
+/* ---- Matching state for one message ---- */
 struct shape_walk {
     struct text source;
-    uint32_t *marks;          /* the places of the first byte, of commas, and that behind the last byte */
-    uint32_t number;          /* counts messages */
-    bool has_escapes;         /* out: some string has, perhaps */
-    bool has_commas;          /* inside strings: the last message that was asked. Then the next one is asked at once */
+    uint32_t *marks; /* Offsets of the segment boundaries: 0, each comma, and the message length. */
+    uint32_t number; /* Sequence number of the message. */
+    bool has_escapes; /* Set during matching if any string may contain escapes. */
+    /* The last message checked had a comma inside a string, so the next message is split with quote tracking from the
+     * start. */
+    bool has_commas;
 };
 
-/* ---- shapes ---- */
-struct shape_place {          /* marks[mark] + offset, modulo 2^32 */
+/* ---- Shapes ---- */
+struct shape_place { /* A byte position in a message: boundaries[boundary] + offset, modulo 2^32. */
     uint32_t mark;
     uint32_t offset;
 };
 
+/* Describes where to find one extracted value in a message that matches the shape. */
 struct shape_capture {
     struct shape_place from;
     struct shape_place to;
-    uint32_t value;           /* whose value this is */
-    uint8_t kind;             /* enum scan_kind; SCAN_MISSING: nothing; SCAN_TRUE: any of the three words; SCAN_STRING: or SCAN_ESCAPED */
+    uint32_t value; /* Index into the caller's array of values. */
+    /* An enum scan_kind value. SCAN_TRUE also covers false and null, and SCAN_STRING also covers SCAN_ESCAPED. */
+    uint8_t kind;
 };
 
 struct shape {
-    char *glue;               /* owned, of all steps; kept, like all that is owned, when another shape takes the place */
+    /* The prefixes and suffixes of all segments. The shape owns its buffers and reuses them when it is replaced. */
+    char *glue;
     size_t glue_capacity;
-    void *memory;             /* owned: the steps, and some bytes before the first cache line */
+    void *memory; /* Owned allocation that holds the segments, with padding for cache line alignment. */
     uint32_t steps_capacity;
     struct shape_step *steps;
-    uint32_t steps_count;     /* one less than marks */
+    uint32_t steps_count; /* One less than the number of boundaries. */
     struct shape_capture body;
     struct shape_capture type;
     struct shape_capture timestamp;
-    struct shape_capture *values;            /* owned; those that are there */
+    struct shape_capture *values; /* Owned. One entry per requested field that the message contains. */
     uint32_t values_count;
-    bool is_whole;            /* the body is the message, from its first byte to its last */
+    bool is_whole; /* The event body spans the entire message. */
     bool is_envelope;
 };
 
-/* Makes *shape that of a message in which the strict walk found *event and `values_count` values. False, and nothing is changed, if
- * it has none: escapes, too many steps. */
+/* Builds *shape from a message and the strict parser's results for it (*event and `values`). Returns false and leaves
+ * *shape unchanged if the boundaries are wrong, which escaped quotes can cause. */
 bool shape_learn(struct shape *shape, struct text source, const uint32_t *marks, uint32_t marks_count, const struct scan_event *event,
                  const struct scan_value *values, uint32_t values_count);
 void shape_free(struct shape *shape);
 
-/* ---- both passes, for vectors of one width ---- */
+/* ---- Implementations for each instruction set ---- */
 struct shapes;
 struct shape_vectors {
-    /* shapes_read: with all passes in one function. */
+    /* Implements shapes_read, with both passes in one function. */
     bool (*find)(struct shapes *shapes, struct text source, struct scan_event *event, struct scan_value *values);
-    /* Compares the message with the steps, one less than it has marks. Only their guesses change. */
+    /* Checks the message against a shape's segments, whose count must match the message. May update their cached
+     * patterns. */
     bool (*walk)(struct shape_walk *walk, struct shape_step *steps);
 };
 #define SHAPE_VECTORS 2u
 extern const struct shape_vectors shape_vectors_portable, shape_vectors_avx2;
-/* Those that this processor runs, the fastest first. Returns how many. */
+/* Stores the implementations that this CPU supports in `out`, fastest first, and returns their count. */
 uint32_t shape_vectors_here(const struct shape_vectors *out[SHAPE_VECTORS]);
 
-/* ---- the shapes of one reader ---- */
-#define SHAPES_MAX 12u                                      /* kinds of messages that take turns on one input */
-#define SHAPES_CREDIT_MAX 256                               /* of a reader whose messages have known shapes */
+/* ---- Shape cache (one per reader) ---- */
+#define SHAPES_MAX 12u /* Number of message layouts cached per input. */
+/* Upper limit of the cache's credit. Hits earn credit, and learning a new shape spends it. */
+#define SHAPES_CREDIT_MAX 256
 
 struct shapes {
     const struct shape_vectors *vectors;
-    struct shape *hot;        /* the last one that fitted; or NULL */
+    struct shape *hot; /* The most recently matched shape, or NULL. */
     uint32_t values_count;
-    uint32_t pause;           /* messages left without a try */
-    uint32_t marks_count;     /* of the current one; 0: it was not tried */
+    uint32_t pause; /* Number of upcoming messages that bypass the cache. */
+    uint32_t marks_count; /* Number of boundaries in the current message, or 0 if it bypassed the cache. */
     int32_t credit;
     uint32_t count;
-    uint32_t oldest;          /* the next to be replaced */
-    struct shape *shapes[SHAPES_MAX];        /* owned; a reader that has seen no message takes next to no memory */
-    struct shape_walk walk;   /* of the current message; owns marks: SHAPE_MARKS_MAX + SHAPE_MARKS_ROOM, or NULL: no message was tried yet */
+    uint32_t oldest; /* Selects the next shape to evict, modulo SHAPES_MAX. */
+    struct shape *shapes[SHAPES_MAX]; /* Owned. Allocated on demand, so an idle reader uses little memory. */
+    /* Matching state for the current message. The cache owns the boundaries array and allocates it on first use. */
+    struct shape_walk walk;
 };
 void shapes_make_marks(struct shapes *shapes);
 
-/* `values_count` places per message. `vectors` NULL: the fastest. */
+/* Creates a cache that extracts `values_count` values per message. Pass NULL for `vectors` to use the fastest
+ * implementation. Free the cache with shapes_free. */
 struct shapes *shapes_create(uint32_t values_count, const struct shape_vectors *vectors);
 void shapes_free(struct shapes *shapes);
-/* True: the message has a known shape and *event and values are what the strict walk would have found. */
+/* Returns true if the message matches a cached shape. *event and `values` then hold the same results as the strict
+ * parser would produce. */
 static inline bool shapes_read(struct shapes *shapes, struct text source, struct scan_event *event, struct scan_value *values)
 {
     return shapes->vectors->find(shapes, source, event, values);
 }
-/* The same of a message whose marks are known: has it the hot shape, or one of the others? */
+/* Like shapes_read, for a message that is already split into segments. shapes_read_hot tries the most recently matched
+ * shape, and shapes_read_others tries the rest. */
 bool shapes_read_hot(struct shapes *shapes, struct scan_event *event, struct scan_value *values);
 bool shapes_read_others(struct shapes *shapes, struct scan_event *event, struct scan_value *values);
-/* A message that shapes_read did not know: is it worth learning? Asked once for each. */
+/* Records a cache miss and returns true if the message's shape should be learned. Call it at most once per miss. */
 bool shapes_may_learn(struct shapes *shapes);
-/* Such a message, and what the strict walk found in it. */
+/* Adds the shape of a message that missed the cache. *event and `values` are the strict parser's results. */
 void shapes_learn(struct shapes *shapes, struct text source, const struct scan_event *event, const struct scan_value *values);

@@ -1,12 +1,13 @@
-/* What the bytes of the next message are expected to be. Most scalars keep their layout: a temperature has two digits, a point and
- * two digits for hours, an identifier six letters, a dash and four digits. Where they do, comparing each byte with two bounds is the
- * whole check of glue and scalar, and their length is known before they are read. */
+/* Builds byte patterns that predict a segment of the next message. Most scalars keep their format for a long time. For
+ * example, a temperature may be two digits, a point and two digits for hours. While the format is stable, one range
+ * check per byte validates the whole segment. */
 
 #include "common/json/shape.h"
 
-#define CREDIT_MAX 16u                                      /* new layouts in a row, until guessing is given up */
-#define SELDOM_MESSAGES 8u                                  /* between two new layouts of a step that is worth guessing */
-#define RETRY_MESSAGES 4096u                                /* the next one of these is a new beginning */
+#define CREDIT_MAX 16u /* Pattern caching is suspended after this many misses in quick succession. */
+/* A miss restores the full credit if the previous miss was more than this many messages ago. */
+#define SELDOM_MESSAGES 8u
+#define RETRY_MESSAGES 4096u /* Interval, in messages, at which suspended pattern caching is retried. */
 
 const uint64_t shape_counted[2 * SHAPE_SPAN / 8] = { 0, 0, 0, 0, UINT64_MAX, UINT64_MAX, UINT64_MAX, UINT64_MAX };
 
@@ -14,7 +15,8 @@ void shape_guess_none(struct shape_step *step)
 {
     step->credit = CREDIT_MAX;
     memset(step->lengths, 0, sizeof step->lengths);
-    step->lengths[0] = 1;                                   /* now each place has a length that belongs to another one */
+    /* A slot is empty if its length maps to a different slot. Length 0 maps to slot 0, so use 1 there. */
+    step->lengths[0] = 1;
 }
 
 static void expect(struct shape_guess *guess, size_t at, char low, char high)
@@ -24,8 +26,8 @@ static void expect(struct shape_guess *guess, size_t at, char low, char high)
     span->more[at % SHAPE_SPAN] = (unsigned char)(high - low);
 }
 
-/* Any other character of its kind may take the place of one: between the bounds there is no quote, no backslash, no control
- * character and none beyond ASCII. */
+/* Allows each character to vary within a range that contains no quote, backslash, control character or non-ASCII byte.
+ * Returns false if the string contains such a byte. */
 static bool expect_string(struct shape_guess *guess, size_t at, const char *string, size_t length)
 {
     for (size_t i = 0; i < length; i++) {
@@ -38,7 +40,8 @@ static bool expect_string(struct shape_guess *guess, size_t at, const char *stri
     return true;
 }
 
-/* Sign, digits, point, digits: a leading zero only by itself. */
+/* Allows the digits to vary, but keeps the sign and decimal point fixed and forbids leading zeros. Returns false if the
+ * number has an exponent. */
 static bool expect_number(struct shape_guess *guess, size_t at, const char *number, size_t length)
 {
     size_t first = number[0] == '-';
@@ -72,7 +75,8 @@ static bool expect_scalar(struct shape_guess *guess, const struct shape_step *st
     return false;
 }
 
-/* False if the layouts of this step are never the same: its guesses would cost more than they save. */
+/* Records a miss. Returns false if the segment's format changes so often that patterns would cost more than they
+ * save. */
 static bool is_worth_it(struct shape_step *step, uint32_t message)
 {
     bool is_seldom = message - step->missed_at > SELDOM_MESSAGES;

@@ -1,10 +1,13 @@
-/* The operations of shape_walk.h made of vectors of LANES bytes. The file that includes this gives
- *   LANES
- *   lanes_load(at), lanes_stops(v): quote, backslash, control; lanes_high(v): not ASCII; lanes_digits(v); lanes_quotes(v);
- *   lanes_commas(v): each a mask with a bit a byte
- *   bits_first(bits): the place of the lowest one; any number if there is none
- * No byte beyond the end of a message is loaded: where no whole vector is left, it is loaded from the end backwards, and the masks are
- * shifted. */
+/* Vector helpers for shape_walk.h. The including file must define:
+ * - LANES: the vector width in bytes.
+ * - lanes_load(at): loads one vector.
+ * - lanes_stops(v): a mask of quotes, backslashes and control characters, with one bit per byte.
+ * - lanes_high(v), lanes_digits(v), lanes_quotes(v), lanes_commas(v): masks of non-ASCII bytes, digits, quotes and
+ *   commas.
+ * - bits_first(bits): the index of the lowest set bit, or any value if no bit is set.
+ *
+ * These helpers never read past the end of a message. Near the end, they load the last full vector and shift the
+ * masks. */
 #pragma once
 
 #include <string.h>
@@ -17,12 +20,12 @@ static inline uint64_t bits_parity(uint64_t bits)
     return bits;
 }
 
-struct block {                /* 64 bytes */
+struct block { /* Bit masks of the quotes and commas in 64 bytes of input. */
     uint64_t quotes;
     uint64_t commas;
 };
 
-static inline struct block half_block(const char *at)   /* 32 bytes */
+static inline struct block half_block(const char *at) /* Computes the masks for 32 bytes. */
 {
     struct block b = { 0 };
     for (uint32_t i = 0; i < 32; i += LANES) {
@@ -39,7 +42,8 @@ static inline struct block whole_block(const char *at)
     return (struct block){ .quotes = low.quotes | high.quotes << 32, .commas = low.commas | high.commas << 32 };
 }
 
-/* The last bytes of a message, fewer than 64. What is loaded reaches back before them, and the masks are shifted. */
+/* Computes the masks for the last `left` bytes of a message (fewer than 64), using overlapping loads to stay within
+ * bounds. */
 static inline struct block last_block(struct text source, uint32_t left)
 {
     const char *end = source.data + source.length;
@@ -51,19 +55,21 @@ static inline struct block last_block(struct text source, uint32_t left)
     return (struct block){ .quotes = low.quotes | high.quotes << (left - 32), .commas = low.commas | high.commas << (left - 32) };
 }
 
-/* Four at a time without a look at how many there are: mostly it is no more. */
+/* Appends `at` plus the index of each set bit to `out` and returns the new end. Writes four entries at a time, even
+ * past the end, because most blocks have at most four commas. */
 static inline uint32_t *put_marks(uint32_t *out, uint32_t at, uint64_t bits)
 {
     uint32_t *end = out + __builtin_popcountll(bits);
     do {
-        volatile uint32_t *next = out;                      /* or the compiler makes a vector of them, one by one */
+        /* volatile stops the compiler from packing the four values into a vector, which is slower. */
+        volatile uint32_t *next = out;
         for (uint32_t i = 0; i < 4; i++, bits &= bits - 1) next[i] = at + bits_first(bits);
         out += 4;
     } while (out < end);
     return end;
 }
 
-/* How far before `at` a vector must be loaded not to reach beyond the end of the message. */
+/* Returns how many bytes before `at` a vector load must start to stay within the message. */
 static inline uint32_t overlap(const struct shape_walk *w, const char *at)
 {
     ptrdiff_t left = w->source.data + w->source.length - at;
@@ -97,7 +103,7 @@ static inline bool is_plain_string(const struct shape_walk *w, const char *begin
     return beyond_ascii == 0 || text_is_utf8(text_slice(begin, (size_t)(behind - begin)));
 }
 
-/* Which of a few bytes are no digits. */
+/* Returns a mask of the non-digit bytes in [at, at + length). The length is at most LANES. */
 static inline uint64_t others_than_digits(const struct shape_walk *w, const char *at, size_t length)
 {
     uint32_t skipped = overlap(w, at);

@@ -1,27 +1,28 @@
-/* From a valid message to its shape: each step from mark to mark is cut into glue, scalar and glue, and each place is tied to the mark it
- * keeps its distance from. */
+/* Derives a shape from a valid message. Each segment is split into a fixed prefix, a scalar and a fixed suffix. The
+ * position of each extracted value is stored relative to a segment boundary, so it stays correct when scalars change
+ * length. */
 
 #include "common/base/mem.h"
 #include "common/json/number.h"
 #include "common/json/shape.h"
 
-#define LINE_BYTES 64u                                      /* of a cache */
+#define LINE_BYTES 64u
 
-struct part {                 /* what lies between two marks */
+struct part { /* Layout of one segment of the sample message. */
     enum shape_scalar scalar;
-    uint32_t glue_length;     /* in front of the scalar */
-    uint32_t tail_length;     /* behind it */
+    uint32_t glue_length; /* Bytes before the scalar. */
+    uint32_t tail_length; /* Bytes after the scalar. */
 };
 
 struct learner {
     struct text sample;
     const uint32_t *marks;
-    uint32_t count;           /* of parts, one less than marks */
+    uint32_t count; /* Number of entries in `parts`. */
     struct part parts[SHAPE_STEPS_MAX];
 };
 
-/* ---- steps ---- */
-static const char *closing_quote(const char *at)            /* of valid text */
+/* ---- Segments ---- */
+static const char *closing_quote(const char *at) /* The input must be valid JSON. */
 {
     for (; *at != '"'; at++) at += *at == '\\';
     return at;
@@ -35,12 +36,12 @@ static bool is_name(const char *behind, const char *end)
 
 struct token {
     enum shape_scalar scalar;
-    const char *from;         /* without the quotes */
+    const char *from; /* Start of the scalar, excluding a string's quote. */
     const char *to;
     const char *behind;
 };
 
-static void read_token(const char *at, const char *end, struct token *out)   /* of valid text */
+static void read_token(const char *at, const char *end, struct token *out) /* The input must be valid JSON. */
 {
     char c = *at;
     *out = (struct token){ .scalar = SHAPE_NOTHING, .from = at, .behind = at + 1 };
@@ -62,7 +63,8 @@ static void read_token(const char *at, const char *end, struct token *out)   /* 
     out->to = out->behind;
 }
 
-/* False if there is more than one scalar between the marks, or half of something: escapes have misled who set them. */
+/* Determines the layout of one segment. Returns false if it contains several scalars or an incomplete token, which
+ * happens when escaped quotes caused a wrong split. */
 static bool learn_part(struct learner *l, uint32_t index)
 {
     const char *begin = l->sample.data + l->marks[index], *end = l->sample.data + l->marks[index + 1];
@@ -80,8 +82,9 @@ static bool learn_part(struct learner *l, uint32_t index)
     return true;
 }
 
-/* ---- places ---- */
-/* What stands up to the beginning of the step's scalar keeps its distance from the mark before, what stands behind it from the next. */
+/* ---- Value positions ---- */
+/* A position up to the start of the segment's scalar is stored relative to the previous boundary. A later position is
+ * stored relative to the next boundary. */
 static struct shape_place place_of_start(const struct learner *l, const char *at)
 {
     uint32_t place = (uint32_t)(at - l->sample.data), mark = 0;
@@ -105,7 +108,7 @@ static struct shape_capture capture_of(const struct learner *l, uint32_t value, 
                                    .from = place_of_start(l, found->text.data), .to = place_of_end(l, found->text.data + found->text.length) };
 }
 
-/* ---- the shape ---- */
+/* ---- Building the shape ---- */
 static void make_room(struct shape *shape, size_t glue_bytes, uint32_t steps_count, uint32_t values_count)
 {
     if (shape->values == NULL) shape->values = mem_zalloc_array(values_count + 1, sizeof *shape->values);

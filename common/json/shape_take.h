@@ -1,4 +1,4 @@
-/* What is found in a message that fits a shape. */
+/* Extracts the event type and field values from a message that matches a shape. */
 #pragma once
 
 #include "common/json/shape.h"
@@ -15,10 +15,11 @@ static inline void shape_take_one(const char *source, const uint32_t *marks, con
     out->kind = UNLIKELY(c->kind == SCAN_TRUE) ? shape_word_kind(source[from]) : (enum scan_kind)c->kind;
 }
 
-/* Some string of the message has escapes: which ones? */
+/* Changes each extracted string that contains a backslash from SCAN_STRING to SCAN_ESCAPED. */
 void shape_tell_escapes(const struct shape *shape, struct scan_event *event, struct scan_value *values);
 
-/* False if it is the empty type, which names nothing: then other members of the message count. */
+/* Fills *event and `values`. Returns false if the event type is an empty string, because the strict parser must then
+ * determine the type from other fields. */
 static inline bool shape_take(const struct shape *shape, const struct shape_walk *w, uint32_t values_count, struct scan_event *event,
                               struct scan_value *values)
 {

@@ -1,13 +1,16 @@
-/* The two passes of shape.h; the file that includes this gives
- *   LANES (bytes that others_than_digits can take), VECTORS (the name of what it defines)
- *   whole_block(at), last_block(source, left): where quotes and commas stand in the next 64 bytes, or in the last ones, fewer than 64
- *   put_marks(out, at, bits): writes `at` plus the place of each bit, and perhaps something behind; returns the place behind the last one
- *   bits_parity(bits): each bit becomes the parity of itself and those below
- *   is_plain_string(w, at, behind): valid UTF-8, no quote, backslash or control character
- *   others_than_digits(w, at, length)
- *   span_fits(at, span): 32 bytes lie within its bounds; span_fits_behind(at, span, skipped): the same of bytes that begin `skipped` bytes
- *   later, up to at + 32. Vectors are loaded there, too, but not counted: a span has others before it
- * Masks have a bit a byte, the first byte lowest. */
+/* The two matching passes described in shape.h, compiled once per instruction set. Masks have one bit per byte, with
+ * the first byte in the lowest bit. The including file must provide:
+ * - LANES: the vector width in bytes.
+ * - VECTORS: the name of the struct shape_vectors to define.
+ * - whole_block(at), last_block(source, left): quote and comma masks for 64 bytes, or for the shorter final block.
+ * - put_boundaries(out, at, bits): appends `at` plus the index of each set bit and returns the new end. May write past
+ *   it.
+ * - bits_parity(bits): the prefix XOR of the bits.
+ * - is_plain_string(w, at, end): true for valid UTF-8 without quotes, backslashes or control characters.
+ * - non_digit_mask(w, at, length): a mask of the non-digits in up to LANES bytes.
+ * - span_matches(at, span): true if 32 bytes are within the span's ranges.
+ * - span_matches_tail(at, span, skipped): like span_matches, for [at + skipped, at + 32). It may load and ignore bytes
+ *   before `span`, which is safe because a span is never at the start of its segment struct. */
 #include <string.h>
 
 #include "common/base/limits.h"
@@ -15,7 +18,7 @@
 #include "common/json/shape.h"
 #include "common/json/shape_take.h"
 
-/* ---- the first pass ---- */
+/* ---- Pass 1: split the message into segments ---- */
 static inline uint64_t commas_of(struct block b, bool is_plain, uint64_t *is_inside, uint64_t *misleading)
 {
     if (is_plain) return b.commas;
@@ -25,11 +28,12 @@ static inline uint64_t commas_of(struct block b, bool is_plain, uint64_t *is_ins
     return b.commas & ~inside;
 }
 
-/* Returns how many there are, 0 if too many. `is_plain`: all commas are marks, those inside strings too, which takes less time. */
+/* Finds the segment boundaries and returns their count, or 0 if there are too many. With `ignore_quotes`, commas inside
+ * strings also count as boundaries, which is faster. */
 static inline uint32_t find_marks(struct shape_walk *w, bool is_plain)
 {
     struct text source = w->source;
-    uint64_t is_inside = 0, misleading = 0;                 /* is_inside: a string, at the end of the block before: all bits */
+    uint64_t is_inside = 0, misleading = 0; /* `is_inside` is all ones if the previous block ended inside a string. */
     uint32_t *next = w->marks, *last = next + SHAPE_MARKS_MAX - 1, at = 0, length = (uint32_t)source.length;
     *next++ = 0;
     for (; at < length - length % 64; at += 64) {
@@ -43,9 +47,10 @@ static inline uint32_t find_marks(struct shape_walk *w, bool is_plain)
     return (uint32_t)(next - w->marks) + 1;
 }
 
-/* ---- the second pass ---- */
-/* Digits with at most one point between them are seen at once, the rest is left to the long way. No loop over digits: their number
- * differs from message to message, which is what branch predictors are worst at. */
+/* ---- Pass 2: check each segment ---- */
+/* True if the range is a valid JSON number. Digits with at most one decimal point are checked with one vector, and
+ * other forms use number_length. A loop over the digits would cause branch mispredictions, because their count varies
+ * between messages. */
 static inline bool is_number(const struct shape_walk *w, const char *at, const char *behind)
 {
     size_t length = (size_t)(behind - at);
@@ -64,7 +69,8 @@ static inline bool is_word(const char *at, size_t length)
     return length == 5 && memcmp(at, "false", 5) == 0;
 }
 
-/* The step lies between `at` and `behind`, and no guess fits. */
+/* Slow path for a segment that matches no cached pattern. Checks the prefix, suffix and scalar separately, then learns
+ * a new pattern. */
 __attribute__((noinline)) static bool step_fits(struct shape_walk *w, struct shape_step *step, const char *at, const char *behind)
 {
     size_t length = (size_t)(behind - at);
@@ -83,13 +89,14 @@ __attribute__((noinline)) static bool step_fits(struct shape_walk *w, struct sha
     return is_ok;
 }
 
-/* Near the end of the message, where no whole span is left, the last one is looked at, without the bytes before `at`. */
+/* Checks a span without reading past the end of the message. `last` is the last position at which a full span can be
+ * loaded. */
 static inline bool span_fits_anywhere(const char *at, const char *last, const struct shape_span *span)
 {
     return at <= last ? span_fits(at, span) : span_fits_behind(last, span, (size_t)(at - last));
 }
 
-/* Any step, anywhere. */
+/* Checks a segment of any length and at any position, trying its cached pattern first. */
 __attribute__((noinline)) static bool step_fits_anywhere(struct shape_walk *w, struct shape_step *step, const uint32_t *marks)
 {
     const char *at = w->source.data + marks[0], *last = w->source.data + w->source.length - SHAPE_SPAN;
@@ -100,8 +107,8 @@ __attribute__((noinline)) static bool step_fits_anywhere(struct shape_walk *w, s
     return is_known || step_fits(w, step, at, at + length);
 }
 
-/* There is one step less than marks. These rise, so each step has bytes of its own, and the last ends where the message does.
- * The inner loops call nothing: all stays in registers. */
+/* Checks all segments of the message. The boundaries are increasing and the last one is the end of the message, so
+ * every byte is covered. The inner loops make no calls, which keeps their variables in registers. */
 __attribute__((always_inline)) static inline bool walk(struct shape_walk *w, struct shape_step *step)
 {
     for (const uint32_t *mark = w->marks;; mark++, step++) {
@@ -111,7 +118,8 @@ __attribute__((always_inline)) static inline bool walk(struct shape_walk *w, str
             size_t length = mark[1] - at, slot = length % SHAPE_GUESSES;
             if (UNLIKELY(step->lengths[slot] != length || length > SHAPE_SPAN || !span_fits(source + at, step->guesses[slot].spans))) break;
         }
-        for (; at > last && at < end; at = *++mark, step++) {                  /* shorter than a span */
+        /* Handle the segments that start less than one span before the end of the message. */
+        for (; at > last && at < end; at = *++mark, step++) {
             size_t length = mark[1] - at, slot = length % SHAPE_GUESSES;
             if (UNLIKELY(step->lengths[slot] != length || !span_fits_behind(source + last, step->guesses[slot].spans, at - last))) break;
         }
@@ -120,18 +128,19 @@ __attribute__((always_inline)) static inline bool walk(struct shape_walk *w, str
     }
 }
 
-/* The message looks like another one than the last, or there are commas in its strings. */
+/* Slow path for a message that does not match the most recent shape or that has commas inside strings. */
 __attribute__((noinline)) static bool find_again(struct shapes *shapes, struct scan_event *event, struct scan_value *values)
 {
     struct shape_walk *w = &shapes->walk;
     bool is_tried = !w->has_commas;
     if (is_tried && shapes_read_others(shapes, event, values)) return true;
     shapes->marks_count = find_marks(w, false);
-    if (is_tried && !w->has_commas) return false;           /* the marks are the same */
+    /* Quote tracking found the same boundaries, so a retry cannot match. */
+    if (is_tried && !w->has_commas) return false;
     return shapes_read_hot(shapes, event, values) || shapes_read_others(shapes, event, values);
 }
 
-/* All that most messages need: find the marks, walk the steps of the shape that the last message had, take the values. */
+/* Fast path: splits the message, checks it against the most recently matched shape and extracts the values. */
 static bool find(struct shapes *shapes, struct text source, struct scan_event *event, struct scan_value *values)
 {
     struct shape_walk *w = &shapes->walk;

@@ -1,7 +1,7 @@
-/* Thirty-two bytes at a time, where the processor can: chosen when the program runs. */
+/* AVX2 implementation of shape matching, 32 bytes at a time. It is selected at run time if the CPU supports it. */
 #include "common/json/shape.h"
 
-#ifdef __x86_64__                                           /* compiled for such a processor: see CMakeLists.txt */
+#ifdef __x86_64__ /* CMakeLists.txt enables AVX2 for this file. */
 #include <immintrin.h>
 
 #define LANES 32u
@@ -47,7 +47,8 @@ static inline uint64_t lanes_commas(__m256i v)
     return bits(_mm256_cmpeq_epi8(v, _mm256_set1_epi8(',')));
 }
 
-static inline __m256i misfits(const char *at, const char *span)   /* 0 in each byte that is within its bounds */
+/* Returns a vector that is zero for each byte within its allowed range. */
+static inline __m256i misfits(const char *at, const char *span)
 {
     return _mm256_subs_epu8(_mm256_sub_epi8(lanes_load(at), lanes_load(span)), lanes_load(span + SHAPE_SPAN));
 }

@@ -1,4 +1,5 @@
-/* Eight bytes at a time in a word, for processors without vectors. */
+/* Portable implementation of shape matching for CPUs without AVX2. It processes eight bytes at a time in a 64-bit
+ * word. */
 #include "common/json/shape.h"
 
 #define LANES 8u
@@ -19,17 +20,19 @@ static inline uint64_t lanes_load(const char *at)
     return word;
 }
 
-static inline uint64_t gather(uint64_t tops)                /* the top bit of each byte to one bit each */
+static inline uint64_t gather(uint64_t tops) /* Packs the top bit of each byte into an 8-bit mask. */
 {
     return ((tops >> 7 & EVERY_BYTE) * UINT64_C(0x0102040810204080)) >> 56;
 }
 
-static inline uint64_t tops_where_zero(uint64_t word)       /* exact in every byte: no carry crosses */
+/* Sets the top bit of exactly the zero bytes. The addition never carries between bytes. */
+static inline uint64_t tops_where_zero(uint64_t word)
 {
     return ~(((word & LOW_BITS) + LOW_BITS) | word | LOW_BITS);
 }
 
-/* Bytes below `limit` (at most 0x80): adding 0x80 - limit reaches the top bit for all others. */
+/* Sets the top bit of each byte below `limit`, which is at most 0x80. Adding 0x80 - limit carries into the top bit only
+ * for bytes at or above the limit. */
 static inline uint64_t tops_where_below(uint64_t word, uint64_t limit)
 {
     return ~(((word & LOW_BITS) + EVERY_BYTE * (0x80 - limit)) | word) & ~LOW_BITS;
@@ -60,7 +63,7 @@ static inline uint64_t lanes_commas(uint64_t v)
     return gather(tops_where_zero(v ^ EVERY_BYTE * ','));
 }
 
-/* A loop over bytes: compilers make vectors of them where there are any. */
+/* Written as a simple byte loop so that the compiler can vectorize it. */
 static inline bool span_fits(const char *at, const struct shape_span *span)
 {
     unsigned char misfits = 0;

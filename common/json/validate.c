@@ -1,6 +1,6 @@
-/* One pass with a stack of at most LIMIT_JSON_DEPTH_MAX open containers. The keys of the open objects stand in one array, the
- * innermost object's last; when an object ends, its keys are sorted and neighbours compared. Sorting instead of hashing: no
- * choice of keys makes it slow. */
+/* Single-pass JSON validator with an explicit stack of at most LIMIT_JSON_DEPTH_MAX containers. The keys of all open
+ * objects share one array, with the innermost object last. When an object ends, its keys are sorted to find duplicates.
+ * Unlike hashing, sorting is not vulnerable to crafted key collisions. */
 #include "common/json/validate.h"
 
 #include "common/base/arena.h"
@@ -10,16 +10,16 @@
 #include "common/json/number.h"
 #include "common/json/scan.h"
 
-#define KEYS_FEW 12u           /* up to so many each is compared with each */
+#define KEYS_FEW 12u /* Objects with up to this many keys are checked pairwise, without sorting. */
 
 struct key {
-    struct text decoded;      /* in the source, or in the arena if it has escapes */
-    const char *at;           /* its opening quote */
+    struct text decoded; /* Points into the source, or into the arena if the key has escapes. */
+    const char *at; /* Position of the key's opening quote. */
 };
 
 struct container {
-    char closer;              /* '}' or ']' */
-    size_t keys_before;       /* v->keys_count when it was opened */
+    char closer; /* The expected closing bracket, '}' or ']'. */
+    size_t keys_before; /* Value of keys_count when the container was opened. */
 };
 
 struct validator {
@@ -47,7 +47,7 @@ static int fail_at(struct validator *v, const char *at, int rc, const char *mess
 
 static int fail(struct validator *v, const char *message)
 {
-    return fail_at(v, v->at, ERR_PARSE, v->at == v->end ? "unexpected end" : message);
+    return fail_at(v, v->at, ERR_PARSE, v->at == v->end ? "unexpected end of input" : message);
 }
 
 static void skip_blanks(struct validator *v)
@@ -60,8 +60,8 @@ static char peek(const struct validator *v)
     return v->at < v->end ? *v->at : '\0';
 }
 
-/* ---- strings ---- */
-/* Four hex digits behind "\u" at v->at. */
+/* ---- Strings ---- */
+/* Reads the four hexadecimal digits of a \u escape. */
 static int read_hex4(struct validator *v, uint32_t *unit)
 {
     uint32_t value = 0;
@@ -74,7 +74,7 @@ static int read_hex4(struct validator *v, uint32_t *unit)
     return 0;
 }
 
-/* v->at stands behind "\u". */
+/* Validates a Unicode escape or surrogate pair, starting after the "\u". */
 static int read_code_point(struct validator *v)
 {
     const char *begin = v->at - 2;
@@ -84,14 +84,14 @@ static int read_code_point(struct validator *v)
     if (high == 0) return fail_at(v, begin, ERR_PARSE, "the character NUL is not allowed");
     if (high < 0xd800 || high > 0xdfff) return 0;
     if (high > 0xdbff || v->end - v->at < 2 || v->at[0] != '\\' || v->at[1] != 'u')
-        return fail_at(v, begin, ERR_PARSE, "half of a surrogate pair");
+        return fail_at(v, begin, ERR_PARSE, "unpaired surrogate");
     v->at += 2;
     rc = read_hex4(v, &low);
     if (rc != 0) return rc;
-    return low < 0xdc00 || low > 0xdfff ? fail_at(v, begin, ERR_PARSE, "half of a surrogate pair") : 0;
+    return low < 0xdc00 || low > 0xdfff ? fail_at(v, begin, ERR_PARSE, "unpaired surrogate") : 0;
 }
 
-/* v->at stands on the backslash. */
+/* Validates an escape sequence, starting at its backslash. */
 static int read_escape(struct validator *v)
 {
     v->at++;
@@ -111,7 +111,7 @@ static int read_plain(struct validator *v)
     return 0;
 }
 
-/* v->at stands on the opening quote. */
+/* Validates a string, starting at its opening quote. */
 static int read_string(struct validator *v, bool *has_escapes)
 {
     *has_escapes = false;
@@ -129,14 +129,14 @@ static int read_string(struct validator *v, bool *has_escapes)
     return 0;
 }
 
-/* The content of a string that was found valid between its quotes. */
+/* Unescapes the content of a validated string into the arena. */
 static struct text decode(struct validator *v, struct text quoted)
 {
     char *out = arena_alloc(&v->decoded, quoted.length);
     return text_slice(out, scan_unescape(quoted, out));
 }
 
-/* ---- keys ---- */
+/* ---- Object keys ---- */
 static void keys_push(struct validator *v, struct key key)
 {
     if (v->keys_count == v->keys_capacity) {
@@ -146,7 +146,7 @@ static void keys_push(struct validator *v, struct key key)
     v->keys[v->keys_count++] = key;
 }
 
-/* A key and its colon. */
+/* Reads a key and its colon. */
 static int read_key(struct validator *v)
 {
     skip_blanks(v);
@@ -171,7 +171,7 @@ static int compare_keys(const void *a, const void *b)
     return left->at < right->at ? -1 : left->at > right->at;
 }
 
-/* Most objects are small, and their keys differ in length or in the first byte. */
+/* Fast path for small objects. Returns true if there are few keys and all are distinct. */
 static bool are_few_and_different(const struct key *keys, size_t count)
 {
     if (count > KEYS_FEW) return false;
@@ -181,7 +181,7 @@ static bool are_few_and_different(const struct key *keys, size_t count)
     return true;
 }
 
-/* Fails at the first key that repeats an earlier one. */
+/* Reports the first duplicate key in source order, if any. */
 static int check_keys(struct validator *v, struct key *keys, size_t count)
 {
     const char *repeated_at = NULL;
@@ -194,7 +194,7 @@ static int check_keys(struct validator *v, struct key *keys, size_t count)
     return repeated_at == NULL ? 0 : fail_at(v, repeated_at, ERR_EXISTS, "duplicate key");
 }
 
-/* ---- values ---- */
+/* ---- Values ---- */
 static void skip_digits(struct validator *v)
 {
     while (v->at < v->end && *v->at >= '0' && *v->at <= '9') v->at++;
@@ -223,7 +223,7 @@ static int read_number(struct validator *v)
         if (peek(v) == '+' || peek(v) == '-') v->at++;
         rc = read_digits(v);
     }
-    if (rc == 0 && (size_t)(v->at - begin) > JSON_NUMBER_BYTES_MAX) rc = fail_at(v, begin, ERR_PARSE, "number of more than 63 characters");
+    if (rc == 0 && (size_t)(v->at - begin) > JSON_NUMBER_BYTES_MAX) rc = fail_at(v, begin, ERR_PARSE, "number is longer than 63 characters");
     if (rc != 0) return rc;
     struct number number = number_parse(text_slice(begin, (size_t)(v->at - begin)));
     return number.kind == NUMBER_OVERFLOW ? fail_at(v, begin, ERR_PARSE, "number out of range") : 0;
@@ -238,7 +238,7 @@ static int read_word(struct validator *v, const char *word)
 
 static int open_container(struct validator *v, char closer)
 {
-    if (v->depth == LIMIT_JSON_DEPTH_MAX) return fail_at(v, v->at, ERR_TOO_DEEP, "nested too deep");
+    if (v->depth == LIMIT_JSON_DEPTH_MAX) return fail_at(v, v->at, ERR_TOO_DEEP, "nested too deeply");
     v->stack[v->depth++] = (struct container){ .closer = closer, .keys_before = v->keys_count };
     v->at++;
     return 0;
@@ -254,7 +254,7 @@ static int close_container(struct validator *v)
     return rc;
 }
 
-/* A scalar, or the opening of a container. */
+/* Reads a scalar or the opening bracket of a container. */
 static int read_value(struct validator *v)
 {
     bool has_escapes;
@@ -273,7 +273,8 @@ static int read_value(struct validator *v)
     }
 }
 
-/* Behind a value: closes what ends here. *is_next: another value follows, its key is read. */
+/* Consumes the closing brackets after a value. If another value follows, sets *has_next and consumes the comma and any
+ * key. */
 static int read_after_value(struct validator *v, bool *is_next)
 {
     *is_next = false;
@@ -292,7 +293,7 @@ static int read_after_value(struct validator *v, bool *is_next)
     return 0;
 }
 
-/* Behind a value or an opening bracket, where a first element may follow. */
+/* Advances to the next value after a scalar or an opening bracket. Clears *has_next at the end of the document. */
 static int read_next(struct validator *v, uint32_t depth_before, bool *is_next)
 {
     if (v->depth > depth_before) {
@@ -316,7 +317,7 @@ static int read_document(struct validator *v)
         if (rc != 0) return rc;
     }
     skip_blanks(v);
-    return v->at == v->end ? 0 : fail(v, "text after the value");
+    return v->at == v->end ? 0 : fail(v, "unexpected text after the value");
 }
 
 static void locate(const struct validator *v, struct json_error *why)

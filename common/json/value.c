@@ -1,5 +1,5 @@
-/* The tree is cJSON's, hidden behind a name of ours: what passed the validator goes in, so its laxness never shows. Recursion
- * over a tree is bounded by LIMIT_JSON_DEPTH_MAX. */
+/* JSON tree, implemented as an opaque wrapper around cJSON. cJSON accepts some invalid input, so json_validate runs
+ * first. Recursion over a tree is bounded by LIMIT_JSON_DEPTH_MAX. */
 #include "common/json/value.h"
 
 #include <cjson/cJSON.h>
@@ -22,8 +22,8 @@ static const struct json *value_of(const cJSON *node)
     return (const struct json *)(const void *)node;
 }
 
-/* ---- numbers ---- */
-/* The next one in validated text; strings, keys too, are skipped. */
+/* ---- Parsing ---- */
+/* Returns the next number in validated JSON, skipping strings and keys, and advances *rest past it. */
 static struct text next_number(struct text *rest)
 {
     const char *at = rest->data, *end = at + rest->length;
@@ -35,7 +35,8 @@ static struct text next_number(struct text *rest)
     return number;
 }
 
-/* cJSON knows doubles only: 7.0 would become 7, and 2^53 + 1 an even number. */
+/* Saves the original spelling of numbers that would not round-trip. cJSON stores only doubles, so 7.0 would become 7
+ * and 2^53 + 1 would be rounded. */
 static void keep_numbers(cJSON *node, struct text *rest)
 {
     for (; node != NULL; node = node->next) {
@@ -53,7 +54,7 @@ int json_parse_bounded(struct json **out, struct text source, uint32_t nodes_max
     int rc = json_validate(source, nodes_max, why);
     if (rc != 0) return rc;
     cJSON *root = cJSON_ParseWithLength(source.data, source.length);
-    INVARIANT(root != NULL);               /* it is valid, so only memory can be missing */
+    INVARIANT(root != NULL); /* The input is valid, so cJSON can only fail by running out of memory. */
     keep_numbers(root, &source);
     *out = (struct json *)(void *)root;
     return 0;
@@ -76,7 +77,7 @@ void json_free(struct json *root)
     cJSON_Delete((cJSON *)(void *)root);
 }
 
-/* ---- reading ---- */
+/* ---- Reading ---- */
 enum json_kind json_kind(const struct json *value)
 {
     const cJSON *node = node_of(value);
@@ -223,7 +224,7 @@ bool json_bool_or(const struct json *object, const char *key, bool fallback)
     return json_as_bool(json_get(object, key), &value) == 0 ? value : fallback;
 }
 
-/* ---- equality: the members of both sides are sorted by key, so that large objects are compared fast too ---- */
+/* ---- Equality (fields are sorted by key to compare large objects in O(n log n)) ---- */
 static int compare_members(const void *a, const void *b)
 {
     return strcmp(json_key(*(const struct json *const *)a), json_key(*(const struct json *const *)b));

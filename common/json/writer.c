@@ -1,4 +1,4 @@
-/* Compact JSON straight into a builder: what it writes, json_parse reads back to the same value. */
+/* Writes compact JSON to a text_builder. The output round-trips through json_parse. */
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -80,7 +80,7 @@ void json_put_u64(struct json_writer *w, uint64_t value)
     if (value > JSON_INTEGER_MAX) text_append_char(w->out, '"');
 }
 
-/* The first "%g" that reads back. */
+/* Formats with "%g" at the lowest precision that round-trips. */
 static void format_by_search(double value, char out[NUMBER_TEXT_BYTES])
 {
     for (int precision = 1; precision <= 17; precision++) {
@@ -102,22 +102,22 @@ void json_put_f64(struct json_writer *w, double value)
         json_put_u64(w, (uint64_t)value);
         return;
     }
-    /* "%g" writes 100 as 1e+02: integers are to look like integers. Fractions from 1e-4 on, where "%g" has no exponent, are the
-     * same text in exact integers, without the search. */
+    /* Integers use "%.0f", because "%g" would write 100 as 1e+02. For fractions of at least 1e-4, number_format_f64
+     * gives the same result as the "%g" search and is faster. */
     if (is_integer && fabs(value) <= (double)JSON_INTEGER_MAX) snprintf(digits, sizeof digits, "%.0f", value);
     else if (!is_integer && fabs(value) >= 1e-4) number_format_f64(value, digits);
     else format_by_search(value, digits);
     json_put_raw(w, text_of(digits));
 }
 
-/* ---- strings ---- */
+/* ---- Strings ---- */
 static void append_escaped(struct text_builder *out, unsigned char c)
 {
     char room[8];
     text_append(out, text_escape_json(room, c));
 }
 
-/* Bytes at `at` that can be copied as they are; 0 if the first one needs care. */
+/* Returns the length of the longest prefix that is valid UTF-8 and needs no escaping. */
 static size_t plain_bytes(const char *at, const char *end_at)
 {
     const char *begin_at = at;
@@ -133,7 +133,8 @@ static size_t plain_bytes(const char *at, const char *end_at)
     return (size_t)(at - begin_at);
 }
 
-/* Most texts: nothing in them needs care. The last eight bytes may be looked at twice. */
+/* True if the string is ASCII and needs no escaping, which is the common case. The last eight-byte load may overlap the
+ * previous load. */
 static bool is_all_plain(struct text value)
 {
     if (value.length < 8) {
@@ -151,7 +152,7 @@ void json_append_plain(struct text_builder *out, struct text plain)
     char *at = text_builder_reserve(out, plain.length + 2);
     *at++ = '"';
     if (plain.length > 0) memcpy(at, plain.data, plain.length);
-    memcpy(at + plain.length, "\"", 2);              /* the quote and the end */
+    memcpy(at + plain.length, "\"", 2); /* Write the closing quote and the terminating NUL. */
     out->length += plain.length + 2;
 }
 
@@ -193,7 +194,7 @@ void json_put_time(struct json_writer *w, uint64_t wall_ms)
     json_put_cstr(w, formatted);
 }
 
-/* ---- trees ---- */
+/* ---- Parsed values ---- */
 static void put_members(struct json_writer *w, const struct json *object)
 {
     json_begin_object(w);
@@ -228,7 +229,7 @@ void json_put_value(struct json_writer *w, const struct json *value)
     else put_scalar(w, value);
 }
 
-/* ---- key and value ---- */
+/* ---- Object fields ---- */
 void json_field_null(struct json_writer *w, const char *key)
 {
     json_put_key(w, key);
@@ -262,7 +263,8 @@ void json_field_array(struct json_writer *w, const char *key)
     json_begin_array(w);
 }
 
-/* JSON escapes them, too, but who reads it prints the characters themselves, and a terminal obeys those. */
+/* JSON escaping alone is not enough here. A client would decode the control characters and print them, and the terminal
+ * would interpret them. */
 void json_field_sentence(struct json_writer *w, const char *key, const char *value)
 {
     OWNED(text_builder) shown = { 0 };

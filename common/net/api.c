@@ -1,4 +1,4 @@
-/* Helpers of both REST APIs. Nothing here keeps state: routes, keys and random numbers come from the caller. */
+/* Stateless helpers for both REST APIs. The caller provides the routes, keys and random number generator. */
 #include "common/net/api.h"
 
 #include <inttypes.h>
@@ -8,12 +8,12 @@
 #include "common/base/log.h"
 #include "common/base/nearest.h"
 
-/* ---- routes -------------------------------------------------------------------------------------------------------------- */
+/* ---- routes ---- */
 static bool is_parameter(struct text segment)
 {
     return segment.length >= 2 && segment.data[0] == '{' && segment.data[segment.length - 1] == '}';
 }
-/* A segment of either side; false at the end of the path. */
+/* Consumes the next segment of a path or pattern. Returns false when no segment is left. */
 static bool segment_next(struct text *rest, struct text *segment)
 {
     if (rest->length == 0 || rest->data[0] != '/') return false;
@@ -43,7 +43,7 @@ static void allow_add(char *allow, const char *method)
     size_t used = strlen(allow);
     (void)snprintf(allow + used, API_ALLOW_BYTES - used, "%s%s", used == 0 ? "" : ", ", method);
 }
-/* The answer for a path without a route of the wanted method. */
+/* Chooses between 404 and 405 when no route matches. For 405, lists the supported methods in `allow`. */
 static enum api_found find_allowed(const struct api_route *routes, size_t routes_count, struct text path, char *allow)
 {
     struct api_match ignored;
@@ -97,18 +97,18 @@ int api_query_check(const struct http_request *request, const struct api_route *
         struct nearest nearest = nearest_start(name);
         bool is_known = offer_names(&nearest, route->query) || offer_names(&nearest, also);
         if (is_known && !is_repeated(request, name, rest)) continue;
-        text_append_format(why, "%.*s %s", TEXT_ARGS(text_prefix(name, 64)), is_known ? "is there twice: give it once" : "is no parameter here");
+        text_append_format(why, "%.*s %s", TEXT_ARGS(text_prefix(name, 64)), is_known ? "is repeated in the query; specify it only once" : "is not a query parameter of this route");
         if (!is_known) nearest_append(&nearest, "", why);
         return ERR_INVALID;
     }
     return 0;
 }
 
-/* ---- keys ---------------------------------------------------------------------------------------------------------------- */
+/* ---- keys ---- */
 const struct api_key *api_key_find(const struct api_key *keys, size_t keys_count, struct text presented)
 {
     const struct api_key *found = NULL;
-    for (size_t i = 0; i < keys_count; i++)               /* no early exit: the time must not tell which key came close */
+    for (size_t i = 0; i < keys_count; i++) /* Do not exit early, so that timing reveals nothing about the keys. */
         if (text_equal_constant_time(text_of(keys[i].key), presented)) found = &keys[i];
     return found;
 }
@@ -137,7 +137,7 @@ bool api_role_parse(const char *name, enum api_role *out)
     return false;
 }
 
-/* ---- request ids --------------------------------------------------------------------------------------------------------- */
+/* ---- request ids ---- */
 static bool is_id_char(char c)
 {
     return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '.' || c == '_' || c == '-';
@@ -162,7 +162,7 @@ void api_request_id(const struct http_request *request, struct rng *rng, char ou
     memcpy(out, uuid, sizeof uuid);
 }
 
-/* ---- pages --------------------------------------------------------------------------------------------------------------- */
+/* ---- pagination ---- */
 int api_page_parse(const struct http_request *request, struct api_page *out, const char **why)
 {
     struct api_page page = { .limit = LIMIT_PAGE_DEFAULT };
@@ -172,7 +172,7 @@ int api_page_parse(const struct http_request *request, struct api_page *out, con
         return ERR_INVALID;
     }
     if (http_request_query(request, "offset", &value) && text_parse_u64(value, (UINT64_C(1) << 53) - 1, &page.offset) != 0) {
-        *why = "offset must be a number from 0";
+        *why = "offset must be a non-negative integer";
         return ERR_INVALID;
     }
     *out = page;
@@ -196,7 +196,7 @@ void api_page_write(struct json_writer *w, struct api_page page, uint64_t total)
     json_end_object(w);
 }
 
-/* ---- answers ------------------------------------------------------------------------------------------------------------- */
+/* ---- responses ---- */
 void api_headers_add(struct api_headers *headers, const char *name, const char *value)
 {
     INVARIANT(headers->count < API_HEADERS_MAX);
@@ -245,7 +245,8 @@ void api_respond_error(struct http_request *request, const struct api_headers *h
                        const char *code, const char *request_id, const char *extra)
 {
     OWNED(text_builder) body = { 0 };
-    if (!is_known_error(status, code))       /* clients were never told of it: a bug of ours */
+    /* An error code that is missing from api_errors.def is undocumented, which is a bug. */
+    if (!is_known_error(status, code))
         log_event(EVENT_INTERNAL_ERROR, "status=%u code=%s request_id=%s", status, code, log_quote(request_id));
     api_append_error(&body, message, code, request_id, extra);
     http_respond(request, status, headers->items, headers->count, API_JSON, text_builder_view(&body));
@@ -294,8 +295,8 @@ void api_count_answer(struct metrics *metrics, enum http_method method, const ch
     (void)snprintf(number, sizeof number, "%u", status);
     metric_labels(&labels, "method", http_method_name(method));
     metric_labels(&labels, "route", route);
-    metric_observe(metrics_histogram(metrics, "perun_http_request_duration_seconds", "From the last byte of a request to its answer",
+    metric_observe(metrics_histogram(metrics, "perun_http_request_duration_seconds", "Time from receiving the last byte of a request to sending the response",
                                      text_builder_cstr(&labels), METRIC_BUCKETS_A), (double)(clock_monotonic_ns() / 1000 - started_us) / 1e6);
     metric_labels(&labels, "status", number);
-    metric_add(metrics_counter(metrics, "perun_http_requests_total", "Requests answered", text_builder_cstr(&labels)), 1);
+    metric_add(metrics_counter(metrics, "perun_http_requests_total", "Number of HTTP requests handled", text_builder_cstr(&labels)), 1);
 }

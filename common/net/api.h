@@ -1,5 +1,5 @@
-/* What the REST APIs of coordinator and worker share: routes with parameters, request ids, roles and keys, pages, the common
- * headers and the one error shape. It knows no object of either API. */
+/* Helpers shared by the coordinator and worker REST APIs: routing, request ids, roles and API keys, pagination, common
+ * headers and the error format. The helpers have no state. Call them on the loop thread that owns the request. */
 #pragma once
 
 #include <stdbool.h>
@@ -13,70 +13,81 @@
 #include "common/net/http_server.h"
 
 /* ---- routes ---- */
-/* In the order of what they may do. NONE: no key is asked for; WORKER: what workers call, and nothing else. */
+/* Roles in ascending order of privilege. A route with API_ROLE_NONE requires no key. API_ROLE_WORKER grants access only
+ * to the routes that workers call. */
 enum api_role { API_ROLE_NONE, API_ROLE_WORKER, API_ROLE_VIEWER, API_ROLE_OPERATOR, API_ROLE_ADMIN };
 
 #define API_PARAMS_MAX 4u
 #define API_ALLOW_BYTES 64u
 
-struct api_route {                       /* tables of these come from a routes.def */
+struct api_route { /* Route tables are generated from a routes.def file. */
     enum http_method method;
-    const char *pattern;                 /* "/api/v1/pipelines/{id}/events"; also the route label of metrics */
+    const char *pattern; /* For example "/api/v1/pipelines/{id}/events". Also used as the route label in metrics. */
     enum api_role role;
-    int id;                              /* the table owner's enum */
-    const char *query;                   /* names of the parameters that it takes, separated by blanks; NULL: any */
+    int id; /* Value from the route enum of the API that owns the table. */
+    const char *query; /* Accepted query parameters, separated by spaces. NULL accepts any parameter. */
 };
-enum api_found { API_FOUND, API_FOUND_PATH_ONLY, API_FOUND_NOTHING };                      /* else 405, 404 */
+/* API_FOUND_PATH_ONLY maps to status 405, and API_FOUND_NOTHING maps to 404. */
+enum api_found { API_FOUND, API_FOUND_PATH_ONLY, API_FOUND_NOTHING };
 struct api_match {
-    const struct api_route *route;       /* NULL unless API_FOUND */
-    struct text params[API_PARAMS_MAX];  /* in order of the pattern's {}, borrowed from the path, never empty */
+    const struct api_route *route; /* NULL unless the result is API_FOUND. */
+    /* Values of the {placeholders} in pattern order. They point into the path and are never empty. */
+    struct text params[API_PARAMS_MAX];
     size_t params_count;
-    char allow[API_ALLOW_BYTES];         /* for 405: "GET, HEAD, POST, OPTIONS" */
+    char allow[API_ALLOW_BYTES]; /* Allow header for a 405 response, such as "GET, HEAD, POST, OPTIONS". */
 };
-/* HEAD matches the route of GET. A literal pattern wins over one with {}. */
+/* Finds the route for a request. HEAD matches GET routes. If several patterns match, the pattern with the fewest
+ * placeholders wins. */
 enum api_found api_route_find(const struct api_route *routes, size_t routes_count, enum http_method method, struct text path,
                               struct api_match *out);
 
-/* A misspelt or repeated parameter would change nothing, silently: ERR_INVALID with a sentence that has the nearest name. `also`: further known ones. */
+/* Rejects unknown and duplicate query parameters, which would otherwise be silently ignored. `extra_names` lists
+ * additional accepted names, separated by spaces. Returns ERR_INVALID with a message and a spelling suggestion in
+ * *why. */
 MUST_CHECK int api_query_check(const struct http_request *request, const struct api_route *route, const char *also, struct text_builder *why);
 
 /* ---- keys ---- */
 struct api_key {
     const char *key;
-    const char *name;                    /* the actor */
+    const char *name; /* Recorded as the actor of requests that use this key. */
     enum api_role role;
-    const char *workers;                 /* of the role WORKER: the id that it may have, or "press-*": each that begins so. Else NULL */
+    /* For API_ROLE_WORKER, the worker id that may use this key, or a prefix pattern such as "press-*". NULL for other
+     * roles. */
+    const char *workers;
 };
-/* The key equal to `presented`, or NULL. Every one is compared, in constant time. */
+/* Returns the key that equals `presented`, or NULL. All keys are compared, each in constant time. */
 const struct api_key *api_key_find(const struct api_key *keys, size_t keys_count, struct text presented);
-/* No keys: everybody is admin, the actor is "anonymous". Else the role of the key equal to `presented`, or API_ROLE_NONE. *actor is borrowed
- * from keys or static. */
+/* Returns the role of the presented key, or API_ROLE_NONE if the key is unknown. If no keys are configured, every
+ * caller is an admin named "anonymous". *actor is borrowed from `keys` or is a static string. */
 enum api_role api_role_of(const struct api_key *keys, size_t keys_count, struct text presented, const char **actor);
-/* worker, viewer/read/readonly, operator/write/deploy, admin/root/superadmin; false if unknown. */
+/* Parses a role name or alias: worker, viewer/read/readonly, operator/write/deploy or admin/root/superadmin. Returns
+ * false for any other name. */
 bool api_role_parse(const char *name, enum api_role *out);
 
 /* ---- request ids ---- */
 #define API_REQUEST_ID_BYTES (LIMIT_REQUEST_ID_BYTES_MAX + 1u)
-bool api_is_request_id(struct text id);                                  /* [A-Za-z0-9._-]{1,128}; also of idempotency keys */
-/* The header x-request-id if it is one, else a new UUID. */
+/* True if `id` matches [A-Za-z0-9._-]{1,128}. Idempotency keys use the same syntax. */
+bool api_is_request_id(struct text id);
+/* Copies the x-request-id header to `out`. Generates a UUID if the header is missing or invalid. */
 void api_request_id(const struct http_request *request, struct rng *rng, char out[API_REQUEST_ID_BYTES]);
 
-/* ---- pages ---- */
+/* ---- pagination ---- */
 struct api_page {
     uint64_t limit;
     uint64_t offset;
 };
-/* ?limit=&offset=. ERR_INVALID; *why is then a sentence (static). */
+/* Parses the `limit` and `offset` query parameters. Returns ERR_INVALID with a static message in *why. */
 MUST_CHECK int api_page_parse(const struct http_request *request, struct api_page *out, const char **why);
-/* Does the item at this place belong to the page, whose body has so many bytes? Behind LIMIT_PAGE_BYTES_MAX the page ends: its limit is what
- * it has then. For each place in order. */
+/* True if the item at index `at` belongs to the page. Call this for each item in order, with the current size of the
+ * response body. Once the body reaches LIMIT_PAGE_BYTES_MAX, page->limit is reduced to the number of items included so
+ * far. */
 bool api_page_takes(struct api_page *page, uint64_t at, size_t body_bytes);
-/* The members "total":7,"pagination":{...} */
+/* Writes the "total" and "pagination" fields of a list response. */
 void api_page_write(struct json_writer *w, struct api_page page, uint64_t total);
 
-/* ---- answers ---- */
+/* ---- responses ---- */
 #define API_HEADERS_MAX 24u
-struct api_headers {                     /* values are borrowed until the answer is given */
+struct api_headers { /* The strings are borrowed until the response is sent. */
     struct http_header items[API_HEADERS_MAX];
     size_t count;
 };
@@ -87,21 +98,25 @@ void api_headers_add_cors(struct api_headers *headers, const char *origin);
 void api_append_cors(struct text_builder *lines, const char *origin);
 
 #define API_JSON "application/json"
-/* Appends {"error":"…","code":"…","request_id":"…"<extra>}; extra is "" or begins with a comma: ,"limit_bytes":5 */
+/* Appends {"error":"…","code":"…","request_id":"…"<extra>}. `extra` is empty or holds additional JSON fields, each
+ * preceded by a comma. */
 void api_append_error(struct text_builder *out, const char *message, const char *code, const char *request_id, const char *extra);
-/* Answers with that body. 405, 421, 429 and 503 get their headers (allow, retry-after) from the caller. */
+/* Sends an error response in the format of api_append_error. For statuses 405, 421, 429 and 503, the caller must supply
+ * the Allow or Retry-After header. */
 void api_respond_error(struct http_request *request, const struct api_headers *headers, unsigned status, const char *message,
                        const char *code, const char *request_id, const char *extra);
-/* 204 for OPTIONS: what a browser asks before it sends. */
+/* Responds to a CORS preflight (OPTIONS) request with status 204. */
 void api_respond_preflight(struct http_request *request, struct api_headers *headers, const char *cors_origin);
-/* Of /livez and /readyz: {"status":good or bad,"role":…,"checks":[{"name":…,"ok":…,"detail":…}]}. False: one of them is not ok. */
+/* The result of one liveness or readiness check. */
 struct api_check {
     const char *name;
     bool is_ok;
     const char *detail;
 };
+/* Appends the body of a /livez or /readyz response. Its "status" field is `good` if all checks pass and `bad`
+ * otherwise. Returns true if all checks pass. */
 bool api_append_checks(struct text_builder *out, const char *role, const char *good, const char *bad, const struct api_check *checks, size_t count);
-/* In perun_http_requests_total and the histogram of durations. */
+/* Records a response in the request counter and the request duration histogram. */
 void api_count_answer(struct metrics *metrics, enum http_method method, const char *route, unsigned status, uint64_t started_us);
-/* Content-Type missing or application/json, with or without parameters. */
+/* True if Content-Type is missing or is application/json, with or without parameters. */
 bool api_is_json_content(const struct http_request *request);

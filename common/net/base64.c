@@ -1,8 +1,9 @@
+/* Base64 encoding and strict decoding, built on OpenSSL. */
 #include "common/net/base64.h"
 
 #include <openssl/evp.h>
 
-#define PIECE_BYTES 3072u                /* of three each, so that only the last is padded */
+#define PIECE_BYTES 3072u /* A multiple of 3, so that only the last chunk is padded. */
 
 void base64_append(struct text_builder *out, struct bytes bytes)
 {
@@ -14,7 +15,7 @@ void base64_append(struct text_builder *out, struct bytes bytes)
     }
 }
 
-/* The library takes blanks around a text, and padding within it, which it decodes as zeros. */
+/* Validates the input first, because OpenSSL accepts surrounding whitespace and decodes misplaced padding as zeros. */
 int base64_read(struct text source, struct bytes_buffer *out)
 {
     static const char alphabet[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";

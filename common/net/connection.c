@@ -1,6 +1,8 @@
-/* One raw socket of the library. Rules that keep the library out of its weak spots: we write to the socket ourselves (while
- * it holds back output it reads nothing, and two such ends wait for each other for ever), it is closed only from a task
- * (never inside one of its callbacks), and all deadlines are ours (its timers sleep when they are armed outside its callbacks). */
+/* A connection on a raw libwebsockets socket. Three rules avoid known problems of the library:
+ * - Output is written directly to the socket. The library stops reading while it has buffered output, which would
+ *   deadlock two peers.
+ * - Sockets are closed only from a loop task, never inside a library callback.
+ * - Deadlines use a libuv timer. The library's timers do not fire if they are set outside its callbacks. */
 #include "common/net/connection.h"
 
 #include <errno.h>
@@ -14,10 +16,10 @@
 
 #define DEADLINES_MS 100u
 #define LINGER_MS 1000u
-#define STOP_FLUSH_MS 500u                       /* when the whole loop ends */
+#define STOP_FLUSH_MS 500u /* Flush timeout while the loop is stopping. */
 #define STOP_LINGER_MS 200u
-#define OUT_KEEP_BYTES 16384u                    /* larger buffers are freed when they are empty */
-#define USER_TIMEOUT_MS 20000u                   /* unacknowledged data kills the connection after this */
+#define OUT_KEEP_BYTES 16384u /* Larger output buffers are freed once they are empty. */
+#define USER_TIMEOUT_MS 20000u /* The kernel drops the connection if data stays unacknowledged for this long. */
 #define KEEPALIVE_IDLE_S 30
 #define KEEPALIVE_INTERVAL_S 10
 #define KEEPALIVE_PROBES 3
@@ -75,7 +77,8 @@ static void on_deadline_timer(uv_timer_t *timer)
     struct net_loop *loop = container_of(timer, struct net_loop, deadline_timer);
     uint64_t now_ms = uv_now(&loop->uv);
     bool is_needed = false;
-    LIST_EACH(node, &loop->connections) {        /* nothing leaves the list here: the end is a task */
+    /* Callbacks cannot remove list entries here, because closing is deferred to a task. */
+    LIST_EACH(node, &loop->connections) {
         struct connection *c = container_of(node, struct connection, node);
         if (c->finish_by_ms != 0 && c->finish_by_ms <= now_ms) connection_abort(c);
         else if (c->deadline_ms != 0 && c->deadline_ms <= now_ms && !c->is_closing) {
@@ -98,12 +101,12 @@ void connection_set_deadline(struct connection *c, uint64_t after_ms)
     if (after_ms != 0) watch_deadlines(c->loop);
 }
 
-/* ---- the end ---- */
+/* ---- closing ---- */
 static void kill_now(void *arg)
 {
     struct connection *c = arg;
     if (c->wsi != NULL) {
-        lws_set_timeout(c->wsi, PENDING_TIMEOUT_USER_OK, LWS_TO_KILL_SYNC);      /* calls on_library_closed */
+        lws_set_timeout(c->wsi, PENDING_TIMEOUT_USER_OK, LWS_TO_KILL_SYNC); /* Calls on_library_closed. */
         return;
     }
     c->events->on_closed(c->self);
@@ -281,14 +284,15 @@ void connection_set_input(struct connection *c, bool is_wanted)
     apply_input(c);
 }
 
-/* ---- callbacks of the library ---- */
+/* ---- libwebsockets callbacks ---- */
 static void tell_drained(struct connection *c)
 {
     if (!c->is_closing && !c->is_finishing && connection_unsent_bytes(c) == 0 && c->events->on_drained != NULL)
         c->events->on_drained(c->self);
 }
 
-/* False: the connection must end when its output has left, which tells the peer why. */
+/* Decrypts received data and passes it to the owner. If this returns false, the caller must flush the pending TLS alert
+ * and close the connection. */
 static bool take_tls(struct connection *c, struct bytes data)
 {
     OWNED(bytes_buffer) plain = {0};
@@ -312,7 +316,7 @@ static void on_library_data(struct connection *c, const void *data, size_t lengt
     bool has_gathered = c->out.length > 0;
     flush(c);
     if (!is_good) connection_abort(c);
-    if (has_gathered) tell_drained(c);           /* the owner may have stopped at what it had gathered */
+    if (has_gathered) tell_drained(c); /* The owner may have paused because too much output was batched. */
 }
 
 void connection_start(struct connection *c)
@@ -321,7 +325,7 @@ void connection_start(struct connection *c)
         if (c->events->on_open != NULL) c->events->on_open(c->self);
         return;
     }
-    bool is_good = take_tls(c, bytes_of(NULL, 0));       /* the first bytes of a handshake are ours */
+    bool is_good = take_tls(c, bytes_of(NULL, 0)); /* The client sends the first handshake message. */
     flush(c);
     if (!is_good) connection_abort(c);
 }
@@ -340,7 +344,7 @@ int connection_library_callback(struct lws *wsi, enum lws_callback_reasons reaso
     (void)user;
     if (reason != LWS_CALLBACK_RAW_RX && reason != LWS_CALLBACK_RAW_WRITEABLE && reason != LWS_CALLBACK_RAW_CLOSE) return 0;
     struct connection *c = lws_get_opaque_user_data(wsi);
-    if (c == NULL || c->wsi != wsi) return 0;    /* a socket whose adoption failed */
+    if (c == NULL || c->wsi != wsi) return 0; /* Ignore a socket that the library failed to adopt. */
     if (reason == LWS_CALLBACK_RAW_RX) on_library_data(c, in, length);
     else if (reason == LWS_CALLBACK_RAW_WRITEABLE) on_library_writeable(c);
     else on_library_closed(c);
@@ -388,7 +392,7 @@ int connection_adopt(struct connection *c, int fd)
         .opaque = c,
     };
     struct lws *wsi = lws_adopt_descriptor_vhost_via_info(&description);
-    if (wsi == NULL) return ERR_IO;              /* the library has closed fd */
+    if (wsi == NULL) return ERR_IO; /* libwebsockets has already closed fd. */
     c->wsi = wsi;
     c->was_open = c->tls == NULL;
     return 0;

@@ -1,5 +1,5 @@
-/* Outgoing connections: the name is resolved on libuv's threads, every address is tried in turn without blocking, and the
- * connected socket is adopted by the library. */
+/* Outgoing connections. The host name is resolved on the libuv thread pool, and each address is tried with a
+ * non-blocking connect. The connected socket is then passed to libwebsockets. */
 #include <errno.h>
 #include <sys/socket.h>
 #include <unistd.h>
@@ -9,12 +9,12 @@
 #include "common/net/tls.h"
 
 struct dial {
-    struct connection *connection;               /* NULL when aborted */
+    struct connection *connection; /* NULL after dial_abort. */
     struct net_loop *loop;
     uv_getaddrinfo_t lookup;
-    struct addrinfo *addresses;                  /* owned by libuv's allocator */
+    struct addrinfo *addresses; /* Freed with uv_freeaddrinfo. */
     struct addrinfo *next;
-    uv_poll_t *poll;                             /* while a connect is under way */
+    uv_poll_t *poll; /* Set while a connect is in progress. */
     int fd;
     bool is_looking_up;
     struct loop_task task;
@@ -47,7 +47,7 @@ void dial_abort(struct dial *dial)
 {
     dial->connection->dial = NULL;
     dial->connection = NULL;
-    if (dial->is_looking_up) uv_cancel((uv_req_t *)&dial->lookup);      /* its callback frees */
+    if (dial->is_looking_up) uv_cancel((uv_req_t *)&dial->lookup); /* on_resolved frees the dial. */
     else free_dial(dial);
 }
 
@@ -82,7 +82,7 @@ static void on_connected(uv_poll_t *poll, int status, int events)
     try_next(dial);
 }
 
-/* False if this address is hopeless at once. */
+/* Starts a non-blocking connect. Returns false if the attempt fails immediately. */
 static bool start_connect(struct dial *dial, const struct addrinfo *address)
 {
     dial->fd = socket(address->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
@@ -127,7 +127,8 @@ static void start_numeric(void *arg)
     try_next(arg);
 }
 
-/* An addrinfo as uv_freeaddrinfo frees it: getaddrinfo of a numeric address asks nobody and does not block. */
+/* Parses an IP address without a DNS query, so the call never blocks. Returns NULL for a host name. Free the result
+ * with uv_freeaddrinfo. */
 static struct addrinfo *numeric_address(const char *host, const char *port)
 {
     struct addrinfo hints = { .ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICHOST | AI_NUMERICSERV };
@@ -135,7 +136,8 @@ static struct addrinfo *numeric_address(const char *host, const char *port)
     return getaddrinfo(host, port, &hints, &addresses) == 0 ? addresses : NULL;
 }
 
-/* The context of the system's authorities is made when it is first needed: it costs 2 MB that most processes never use. */
+/* The default TLS context is created on first use, because the system CA store takes 2 MB and most processes never need
+ * it. */
 static struct tls *new_tls(struct net_loop *loop, const char *host)
 {
     static const struct tls_files none = { 0 };
@@ -145,7 +147,7 @@ static struct tls *new_tls(struct net_loop *loop, const char *host)
 
 void connection_dial(struct connection *connection, const char *host, uint16_t port, bool is_tls)
 {
-    if (connection->loop->is_stopping) {         /* the library may be gone already */
+    if (connection->loop->is_stopping) { /* The libwebsockets context may already be destroyed. */
         connection_abort(connection);
         return;
     }
@@ -165,6 +167,6 @@ void connection_dial(struct connection *connection, const char *host, uint16_t p
     } else if (uv_getaddrinfo(&dial->loop->uv, &dial->lookup, on_resolved, host, port_text, &hints) == 0) {
         dial->is_looking_up = true;
     } else {
-        loop_task_post(dial->loop, &dial->task); /* no address: it fails there */
+        loop_task_post(dial->loop, &dial->task); /* The task finds no address and reports the failure. */
     }
 }

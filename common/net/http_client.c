@@ -1,5 +1,5 @@
-/* One connection a call, unless it is persistent. The end of a call is one function; on_done runs from a task, so it never runs inside
- * a call of the owner. */
+/* The HTTP client. Each call opens its own connection unless it is persistent. All calls end in complete_call, which
+ * defers on_done to a loop task so that the caller is never re-entered. */
 #include "common/net/http_client.h"
 
 #include "common/base/mem.h"
@@ -30,18 +30,18 @@ struct sealed_call {
 struct http_client_request {
     struct net_loop *loop;
     struct loop_member member;
-    struct connection *connection;       /* NULL once done */
-    char *origin;                        /* scheme and authority; NULL: the connection ends with the call */
-    struct http_call call;               /* url, headers and body are not valid: they are in `out` already */
+    struct connection *connection; /* NULL once the call is complete. */
+    char *origin; /* Scheme and authority, used as the keep-alive pool key. NULL if the call is not persistent. */
+    struct http_call call; /* The url, headers and body fields are invalid after they are serialized into `out`. */
     struct bytes_buffer out;
     struct bytes_buffer in;
     size_t scanned;
     enum client_state state;
     enum client_stage stage;
-    struct sealed_call *sealed;          /* NULL for a plain call */
+    struct sealed_call *sealed; /* NULL unless the call is sealed. */
     struct http_head head;
     char *head_copy;
-    uint64_t left;                       /* of the body, or of the chunk */
+    uint64_t left; /* Bytes remaining in the body or the current chunk. */
     size_t body_bytes;
     struct bytes_buffer body;
     int error;
@@ -63,7 +63,7 @@ static void report_done(void *arg)
         .headers_count = has_status ? r->head.headers_count : 0,
         .body = text_slice((const char *)r->body.data, r->body.length),
     };
-    if (r->stage != STAGE_PLAIN) {               /* the content is not authenticated */
+    if (r->stage != STAGE_PLAIN) { /* Do not expose unauthenticated content to the caller. */
         response.headers_count = 0;
         response.body = TEXT("");
     }
@@ -82,7 +82,7 @@ static void report_done(void *arg)
     free(r);
 }
 
-/* Both ends know where the next request begins. */
+/* A connection can be reused only if no unread or unsent data is left on it. */
 static bool is_reusable(const struct http_client_request *r)
 {
     return r->connection != NULL && r->head.keep_alive && r->in.length == 0 &&
@@ -114,7 +114,7 @@ static bool take_body(struct http_client_request *r, struct text piece)
 {
     r->body_bytes += piece.length;
     if (r->call.on_piece != NULL) {
-        if (piece.length > 0) r->call.on_piece(r->call.arg, piece);      /* may cancel */
+        if (piece.length > 0) r->call.on_piece(r->call.arg, piece); /* The callback may cancel the request. */
         return r->state != CLIENT_DONE;
     }
     size_t bytes_max = r->stage == STAGE_GRANT ? 0 : r->call.answer_bytes_max;
@@ -127,7 +127,7 @@ static bool take_body(struct http_client_request *r, struct text piece)
     return true;
 }
 
-/* Moves what there is, at most r->left bytes, from `in` to the body. */
+/* Moves up to r->left bytes from the input buffer to the body. */
 static bool move_body(struct http_client_request *r)
 {
     size_t length = r->in.length < r->left ? r->in.length : (size_t)r->left;
@@ -150,7 +150,7 @@ static bool parse_chunk_size(struct text line, uint64_t *out)
     return i > 0 && (i == line.length || line.data[i] == ';' || line.data[i] == ' ');
 }
 
-/* A line of the chunked framing; false if it is incomplete or the call ended. */
+/* Parses one line of chunked encoding. Returns false if the line is incomplete or the call has ended. */
 static bool take_line(struct http_client_request *r)
 {
     const char *data = (const char *)r->in.data, *line_feed = r->in.length == 0 ? NULL : memchr(data, '\n', r->in.length);
@@ -174,7 +174,7 @@ static bool take_line(struct http_client_request *r)
     return r->state != CLIENT_DONE;
 }
 
-/* ---- head ---- */
+/* ---- status line and headers ---- */
 static void choose_framing(struct http_client_request *r)
 {
     const struct http_head *head = &r->head;
@@ -206,7 +206,7 @@ static bool take_head(struct http_client_request *r)
         end(r, ERR_PROTOCOL);
         return false;
     }
-    if (r->head.status < 200) mem_free_at(&r->head_copy);        /* an interim answer: the real one follows */
+    if (r->head.status < 200) mem_free_at(&r->head_copy); /* Skip an interim (1xx) response. */
     else choose_framing(r);
     return true;
 }
@@ -239,7 +239,7 @@ static void process(struct http_client_request *r)
     }
 }
 
-/* ---- events of the connection ---- */
+/* ---- connection callbacks ---- */
 static void on_open(void *self)
 {
     struct http_client_request *r = self;
@@ -264,7 +264,8 @@ static void on_closed(void *self)
 {
     struct http_client_request *r = self;
     r->refusal = r->connection->tls == NULL ? NULL : tls_refusal(r->connection->tls);
-    /* A server judges our certificate when we may have sent the request already: it has not read it. */
+    /* The server may reject the client certificate after the request was written. The server has not read the request
+     * in that case, so it counts as not sent. */
     bool was_open = r->connection->was_open && r->refusal == NULL, is_whole = r->state == CLIENT_TO_END;
     r->connection = NULL;
     if (is_whole) finish_response(r);
@@ -280,7 +281,7 @@ static void on_loop_stop(struct loop_member *member)
     end(container_of(member, struct http_client_request, member), ERR_CANCELED);
 }
 
-/* ---- starting ---- */
+/* ---- sending the request ---- */
 static void append_request(struct bytes_buffer *out, const struct http_call *call, const struct url *url)
 {
     OWNED(text_builder) head = {0};
@@ -297,7 +298,7 @@ static void append_request(struct bytes_buffer *out, const struct http_call *cal
     bytes_buffer_append(out, call->body.data, call->body.length);
 }
 
-/* With one, whoever chose the value would write headers and whole requests of their own. */
+/* A line break in a header value would allow header injection and request splitting. */
 static bool has_line_break(const struct http_call *call)
 {
     for (size_t i = 0; i < call->headers_count; i++)
@@ -415,7 +416,7 @@ struct http_client_request *http_client_start(struct net_loop *loop, const struc
         end(r, ERR_CANCELED);
         return r;
     }
-    if (has_line_break(call)) r->refusal = "a header, such as the key, has a line break";
+    if (has_line_break(call)) r->refusal = "the API key or another header contains a line break";
     if (r->refusal != NULL || call->method == HTTP_OTHER || url_parse(&url, call->url, URL_HTTP, NULL) != 0) {
         end(r, ERR_INVALID);
         return r;

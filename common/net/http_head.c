@@ -1,3 +1,4 @@
+/* Parses and validates the start line and headers of HTTP messages. */
 #include "common/net/http_head.h"
 
 #include <ctype.h>
@@ -30,7 +31,7 @@ static bool malformed(struct http_problem *why, const char *text)
     return refuse(why, 400, "invalid_request", text);
 }
 
-/* Only what RFC 9110 calls OWS: text_trim would also drop a stray CR and so hide it from is_value. */
+/* Trims only spaces and tabs (OWS in RFC 9110). text_trim would also remove a stray CR, which is_value must reject. */
 static struct text trim_blanks(struct text t)
 {
     while (t.length > 0 && (t.data[0] == ' ' || t.data[0] == '\t')) t = text_slice(t.data + 1, t.length - 1);
@@ -50,7 +51,7 @@ static bool is_token(struct text t)
     return t.length > 0;
 }
 
-/* ---- finding the end ---- */
+/* ---- finding the end of the head ---- */
 size_t http_head_end(struct text bytes, size_t *scanned)
 {
     size_t at = *scanned;
@@ -69,9 +70,9 @@ bool http_head_is_over_limit(struct text bytes, struct http_problem *why)
 {
     const char *line_end = bytes.length == 0 ? NULL : memchr(bytes.data, '\n', bytes.length);
     size_t line_length = line_end == NULL ? bytes.length : (size_t)(line_end - bytes.data) + 1;
-    if (line_length > LIMIT_URL_BYTES_MAX + 64) return !refuse(why, 414, "url_too_long", "the request target is over 4096 bytes");
+    if (line_length > LIMIT_URL_BYTES_MAX + 64) return !refuse(why, 414, "url_too_long", "the request target exceeds 4096 bytes");
     if (bytes.length - line_length > LIMIT_HEADERS_BYTES_MAX)
-        return !refuse(why, 431, "headers_too_large", "the headers are over 16384 bytes");
+        return !refuse(why, 431, "headers_too_large", "the headers exceed 16384 bytes");
     return false;
 }
 
@@ -81,7 +82,7 @@ static bool next_line(struct text *rest, struct text *line)
     const char *line_feed = rest->length == 0 ? NULL : memchr(rest->data, '\n', rest->length);
     if (line_feed == NULL) return false;
     size_t length = (size_t)(line_feed - rest->data);
-    *line = text_slice(rest->data, length - 1);          /* http_head_end saw the CR */
+    *line = text_slice(rest->data, length - 1); /* Drop the CR. http_head_end has verified that it is present. */
     *rest = text_slice(rest->data + length + 1, rest->length - length - 1);
     return true;
 }
@@ -97,9 +98,10 @@ static bool is_value(struct text value)
 
 static bool read_length(struct http_head *head, struct text value, struct http_problem *why)
 {
-    if (head->has_length) return malformed(why, "more than one Content-Length");
+    if (head->has_length) return malformed(why, "the request has more than one Content-Length header");
     int rc = text_parse_u64(value, UINT64_MAX / 2, &head->length);
-    if (rc == ERR_TOO_BIG) head->length = UINT64_MAX / 2;        /* over every bound: 413 tells it better than 400 */
+    /* Clamp on overflow, so that the client gets 413 rather than 400. */
+    if (rc == ERR_TOO_BIG) head->length = UINT64_MAX / 2;
     else if (rc != 0) return malformed(why, "Content-Length is not a number");
     head->has_length = true;
     return true;
@@ -107,18 +109,18 @@ static bool read_length(struct http_head *head, struct text value, struct http_p
 
 static bool read_header(struct http_head *head, char *line, size_t length, struct http_problem *why)
 {
-    if (length > LIMIT_HEADER_BYTES_MAX) return refuse(why, 431, "headers_too_large", "a header is over 8192 bytes");
-    if (head->headers_count == LIMIT_HEADERS_COUNT_MAX) return refuse(why, 431, "headers_too_large", "more than 64 headers");
+    if (length > LIMIT_HEADER_BYTES_MAX) return refuse(why, 431, "headers_too_large", "a header exceeds 8192 bytes");
+    if (head->headers_count == LIMIT_HEADERS_COUNT_MAX) return refuse(why, 431, "headers_too_large", "the request has more than 64 headers");
     char *colon = memchr(line, ':', length);
-    if (colon == NULL) return malformed(why, "a header line without a colon");
+    if (colon == NULL) return malformed(why, "a header line has no colon");
     size_t name_length = (size_t)(colon - line);
-    if (!is_token(text_slice(line, name_length))) return malformed(why, "a header name with characters that are not allowed");
+    if (!is_token(text_slice(line, name_length))) return malformed(why, "a header name contains invalid characters");
     for (size_t i = 0; i < name_length; i++) line[i] = (char)tolower((unsigned char)line[i]);
     *colon = '\0';
     struct text value = trim_blanks(text_slice(colon + 1, length - name_length - 1));
-    if (!is_value(value)) return malformed(why, "a header value with control characters");
+    if (!is_value(value)) return malformed(why, "a header value contains control characters");
     size_t value_at = value.length == 0 ? name_length + 1 : (size_t)(value.data - line);
-    line[value_at + value.length] = '\0';                        /* at most the CR of the line */
+    line[value_at + value.length] = '\0'; /* Overwrites trailing whitespace or the CR of this line. */
     head->headers[head->headers_count++] = (struct http_header){ .name = line, .value = line + value_at };
     if (strcmp(line, "content-length") == 0) return read_length(head, value, why);
     return true;
@@ -127,7 +129,7 @@ static bool read_header(struct http_head *head, char *line, size_t length, struc
 static bool read_headers(struct http_head *head, struct text rest, struct http_problem *why)
 {
     struct text line;
-    if (rest.length > LIMIT_HEADERS_BYTES_MAX + 2) return refuse(why, 431, "headers_too_large", "the headers are over 16384 bytes");
+    if (rest.length > LIMIT_HEADERS_BYTES_MAX + 2) return refuse(why, 431, "headers_too_large", "the headers exceed 16384 bytes");
     while (next_line(&rest, &line) && line.length > 0)
         if (!read_header(head, (char *)(uintptr_t)line.data, line.length, why)) return false;
     head->has_transfer_coding = http_head_value(head, "transfer-encoding") != NULL;
@@ -147,20 +149,21 @@ static bool read_version(struct http_head *head, struct text version, struct htt
 
 static bool read_method(struct http_head *head, struct text name, struct http_problem *why)
 {
-    if (!is_token(name) || name.length > 32) return malformed(why, "the method is not a token");
+    if (!is_token(name) || name.length > 32) return malformed(why, "the request method is invalid");
     head->method = HTTP_OTHER;
     for (size_t i = 0; i < ARRAY_COUNT(methods); i++)
         if (text_is(name, methods[i].name)) head->method = methods[i].method;
     return true;
 }
 
-/* Origin form, "*", or the absolute form, of which the path remains (RFC 9112, section 3.2). */
+/* Accepts the origin form, "*" and the absolute form (RFC 9112, section 3.2). The scheme and authority of the absolute
+ * form are discarded. */
 static bool read_target(struct http_head *head, struct text target, struct http_problem *why)
 {
-    if (target.length > LIMIT_URL_BYTES_MAX) return refuse(why, 414, "url_too_long", "the request target is over 4096 bytes");
+    if (target.length > LIMIT_URL_BYTES_MAX) return refuse(why, 414, "url_too_long", "the request target exceeds 4096 bytes");
     for (size_t i = 0; i < target.length; i++)
         if (target.data[i] <= 0x20 || target.data[i] >= 0x7f || target.data[i] == '#')
-            return malformed(why, "the request target holds characters that must be percent-encoded");
+            return malformed(why, "the request target contains characters that must be percent-encoded");
     if (text_starts_with(target, "http://") || text_starts_with(target, "https://")) {
         size_t authority = target.data[4] == 's' ? 8 : 7;
         const char *path = memchr(target.data + authority, '/', target.length - authority);
@@ -217,7 +220,7 @@ bool http_head_take_answer(struct bytes_buffer *in, size_t *scanned, struct http
     return true;
 }
 
-/* ---- values ---- */
+/* ---- header values ---- */
 const char *http_head_value(const struct http_head *head, const char *name)
 {
     for (size_t i = 0; i < head->headers_count; i++)

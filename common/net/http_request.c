@@ -1,4 +1,4 @@
-/* What a handler sees of a request, and the bytes of the answers. */
+/* Request accessors and response serialization for the HTTP server. */
 #include <ctype.h>
 
 #include "common/base/clock.h"
@@ -8,7 +8,7 @@
 
 #define LAST_FLUSH_MS 10000u
 
-/* ---- the request ---- */
+/* ---- request accessors ---- */
 void http_request_free(struct http_request *request)
 {
     if (request == NULL) return;
@@ -35,7 +35,7 @@ bool http_request_split_target(struct http_request *request, struct http_problem
         (request->path.length == 0 || memchr(request->path.data, '\0', request->path.length) == NULL))
         return true;
     request->path = TEXT("");
-    static const char text[] = "the path has a broken percent escape or is not UTF-8";
+    static const char text[] = "the path has an invalid percent escape or is not UTF-8";
     *why = (struct http_problem){ .status = 400, .code = "invalid_request", .text = text };
     return false;
 }
@@ -57,7 +57,8 @@ struct text http_request_target(const struct http_request *request)
 
 bool http_request_query(const struct http_request *request, const char *name, struct text *out)
 {
-    struct arena *arena = &((struct http_request *)(uintptr_t)request)->arena;   /* decoded values live as long as the request */
+    /* Decoded values live as long as the request. */
+    struct arena *arena = &((struct http_request *)(uintptr_t)request)->arena;
     struct text rest = request->query, pair, key, value;
     bool has_more = rest.length > 0;
     while (has_more) {
@@ -79,9 +80,11 @@ bool http_request_query_next(const struct http_request *request, struct text *re
 {
     struct arena *arena = &((struct http_request *)(uintptr_t)request)->arena;
     struct text pair = TEXT(""), value;
-    while (rest->length > 0 && pair.length == 0) (void)text_cut(*rest, '&', &pair, rest);      /* "a=1&&b=2" has two */
+    /* Skip empty pairs, as in "a=1&&b=2". */
+    while (rest->length > 0 && pair.length == 0) (void)text_cut(*rest, '&', &pair, rest);
     (void)text_cut(pair, '=', name, &value);
-    if (!http_decode(arena, *name, true, name)) return true;         /* shown as it came */
+    /* A name that cannot be decoded is returned as received. */
+    if (!http_decode(arena, *name, true, name)) return true;
     return pair.length > 0;
 }
 
@@ -127,7 +130,7 @@ void http_request_set_user(struct http_request *request, void *user)
     request->user = user;
 }
 
-/* ---- answering ---- */
+/* ---- responses ---- */
 static void append_header(struct text_builder *out, const char *name, const char *value)
 {
     text_append_cstr(out, name);
@@ -135,7 +138,7 @@ static void append_header(struct text_builder *out, const char *name, const char
     size_t at = out->length;
     text_append_cstr(out, value);
     for (; at < out->length; at++)
-        if ((unsigned char)out->data[at] < 0x20) out->data[at] = ' ';          /* no line of its own */
+        if ((unsigned char)out->data[at] < 0x20) out->data[at] = ' '; /* Prevent header injection. */
     text_append_cstr(out, "\r\n");
 }
 
@@ -192,7 +195,7 @@ void http_respond(struct http_request *request, unsigned status, const struct ht
     http_connection_next(hc, keep_alive);
 }
 
-/* The request id the handler gave to a refusal among its headers, for the body. */
+/* Extracts the request id from the header lines that on_refuse produced. Returns "-" if there is no valid id. */
 static struct text find_request_id(struct text headers)
 {
     static const char name[] = "x-request-id: ";
@@ -203,7 +206,8 @@ static struct text find_request_id(struct text headers)
     while (at + length < headers.data + headers.length && at[length] != '\r') length++;
     struct text id = text_slice(at, length);
     for (size_t i = 0; i < length; i++)
-        if (!isalnum((unsigned char)id.data[i]) && strchr("._-", id.data[i]) == NULL) return TEXT("-");     /* it goes into JSON */
+        /* The id is inserted into JSON without escaping. */
+        if (!isalnum((unsigned char)id.data[i]) && strchr("._-", id.data[i]) == NULL) return TEXT("-");
     return id;
 }
 
@@ -246,7 +250,8 @@ void http_stream_begin(struct http_request *request, const struct http_header *h
     append_header(&out, "connection", request->is_chunked && goes_on(request) ? "keep-alive" : "close");
     text_append_cstr(&out, "\r\n");
     connection_write_text(hc->connection, text_builder_view(&out));
-    if (request->is_stream_muted) {              /* HEAD: the headers are the answer, the stream's client is gone */
+    /* A HEAD response ends after the headers. Closing the connection triggers on_gone for the stream. */
+    if (request->is_stream_muted) {
         request->head.keep_alive = false;
         connection_finish(hc->connection, LAST_FLUSH_MS);
         return;
@@ -264,7 +269,7 @@ void http_stream_send(struct http_request *request, struct text piece)
     if (request->is_chunked) text_append_cstr(&out, "\r\n");
     bool was_blocked = hc->connection->is_blocked;
     connection_write_text(hc->connection, text_builder_view(&out));
-    if (!was_blocked) http_connection_update(hc);        /* the stall deadline runs from the first blocked write */
+    if (!was_blocked) http_connection_update(hc); /* The stall timeout starts at the first blocked write. */
 }
 
 size_t http_stream_unsent_bytes(const struct http_request *request)

@@ -1,5 +1,6 @@
-/* Connections of the server: reads heads and bodies within limits and deadlines, hands out one request at a time, refuses the
- * rest. A refusal always ends the connection: after it nobody knows where the next request would begin. */
+/* Connection handling for the HTTP server. Reads requests within size and time limits and passes them to the handler
+ * one at a time. Rejecting a request always closes the connection, because the start of the next request is then
+ * unknown. */
 #include "common/net/http_server.h"
 
 #include "common/base/clock.h"
@@ -8,9 +9,9 @@
 #include "common/net/http_internal.h"
 #include "common/net/tls.h"
 
-#define FLUSH_MS 10000u                          /* to get a last answer out */
-#define CLOSE_FLUSH_MS 500u                      /* the same when the server closes */
-#define BODY_BYTES_PER_MS_MIN 64u                /* a body may take LIMIT_BODY_TIMEOUT_MS and 1 ms for each of these bytes */
+#define FLUSH_MS 10000u /* Time allowed to flush the last response of a connection. */
+#define CLOSE_FLUSH_MS 500u /* Time allowed to flush responses when the server closes. */
+#define BODY_BYTES_PER_MS_MIN 64u /* Each time this many bytes arrive, the body timeout is extended by 1 ms. */
 #define ANSWER_CONTINUE "HTTP/1.1 100 Continue\r\n\r\n"
 
 static void process(struct http_connection *hc);
@@ -80,7 +81,7 @@ static size_t body_limit(struct http_connection *hc)
     return handler->body_bytes_max(handler->self, hc->request->head.method, hc->request->path);
 }
 
-/* What a complete head may be refused for. */
+/* Checks a parsed head against shutdown, overload and the body size limit. Returns false if the request was refused. */
 static bool check_head(struct http_connection *hc)
 {
     struct http_request *request = hc->request;
@@ -94,7 +95,7 @@ static bool check_head(struct http_connection *hc)
         return refuse(hc, 503, "overloaded", "too many connections");
     uint64_t limit = body_limit(hc);
     if (request->head.length <= limit) return true;
-    struct http_problem too_large = { .status = 413, .code = "body_too_large", .text = "the body is over the limit" };
+    struct http_problem too_large = { .status = 413, .code = "body_too_large", .text = "the request body exceeds the size limit" };
     http_refuse(hc, &too_large, limit);
     return false;
 }
@@ -114,14 +115,14 @@ static bool parse_head(struct http_connection *hc, struct bytes_buffer *source, 
 
 static void skip_empty_lines(struct http_connection *hc)
 {
-    size_t skipped = 0;                          /* RFC 9112, section 2.2: empty lines before a request line are ignored */
+    size_t skipped = 0; /* Empty lines before a request line are ignored (RFC 9112, section 2.2). */
     while (hc->in.length - skipped >= 2 && memcmp(hc->in.data + skipped, "\r\n", 2) == 0) skipped += 2;
     if (skipped == 0) return;
     bytes_buffer_consume(&hc->in, skipped);
-    hc->scanned = 0;                             /* a first CR may have come alone and been looked at */
+    hc->scanned = 0; /* An earlier scan may have covered a CR that was just removed. */
 }
 
-/* Reads a head that is complete; false if the connection is ending or more bytes are needed. */
+/* Parses the next request head. Returns false if more data is needed or the request was refused. */
 static bool read_head(struct http_connection *hc)
 {
     struct http_problem why;
@@ -255,7 +256,7 @@ struct connection *http_connection_release(struct http_connection *hc, const str
     return c;
 }
 
-/* ---- events of the connection ---- */
+/* ---- connection callbacks ---- */
 static void on_data(void *self, struct bytes data)
 {
     struct http_connection *hc = self;
@@ -309,7 +310,7 @@ static void on_accept(void *self, int fd, const char *peer, bool is_reserve)
     connection_set_deadline(c, LIMIT_HEADERS_TIMEOUT_MS);
 }
 
-/* ---- the server ---- */
+/* ---- server lifecycle ---- */
 static void finish_close(void *arg)
 {
     struct http_server *server = arg;
@@ -368,12 +369,12 @@ static void measure_certificate(struct metrics *metrics, struct tls_context *con
 {
     uint64_t expires_ms = tls_context_expires_ms(context);
     if (expires_ms == 0) return;
-    metric_set(metrics_gauge(metrics, "perun_certificate_expiry_timestamp_seconds", "When the certificate in use ends", labels), (double)expires_ms / 1000);
+    metric_set(metrics_gauge(metrics, "perun_certificate_expiry_timestamp_seconds", "Unix time at which the certificate in use expires", labels), (double)expires_ms / 1000);
 }
 
 void http_server_measure(const struct http_server *server, struct metrics *metrics)
 {
-    metric_set(metrics_gauge(metrics, "perun_http_connections", "Open connections of this process", ""), server->count);
+    metric_set(metrics_gauge(metrics, "perun_http_connections", "Number of open HTTP and WebSocket connections to this process", ""), server->count);
     measure_certificate(metrics, server->tls, "use=\"server\"");
     measure_certificate(metrics, server->loop->tls_clients, "use=\"client\"");
 }

@@ -1,3 +1,4 @@
+/* Detaches an upgraded HTTP connection from the event loop. */
 #include "common/net/http_tunnel.h"
 
 #include <fcntl.h>
@@ -14,7 +15,8 @@ struct opening {
 
 static void on_data(void *self UNUSED, struct bytes data UNUSED) {}
 
-/* Not before: the library would read what the answer brings. */
+/* Hand over the tunnel only after libwebsockets has closed its descriptor. Otherwise the library could consume the
+ * client's first bytes. */
 static void on_closed(void *self)
 {
     struct opening *opening = self;
@@ -27,14 +29,15 @@ bool http_tunnel_is_wanted(const struct http_request *request, const char *proto
 {
     return http_head_has_token(&request->head, "upgrade", protocol) && http_head_has_token(&request->head, "connection", "upgrade");
 }
-/* The library closes its descriptor of a raw socket without shutdown(2): the connection lives on in ours. */
+/* libwebsockets closes raw sockets without shutdown(2), so a duplicated descriptor keeps the connection open. */
 void http_tunnel_open(struct http_request *request, void (*done)(void *self, struct http_tunnel tunnel), void *self)
 {
     struct http_connection *hc = request->connection;
     struct opening *opening = mem_zalloc(sizeof *opening);
     OWNED(bytes_buffer) early = { 0 };
     INVARIANT(hc->state == HTTP_ANSWERING && hc->request == request);
-    struct connection *c = http_connection_release(hc, &opening_events, opening, &early);    /* nothing is early: the other end waits for the answer */
+    /* `early` stays empty, because the client waits for the response before sending. */
+    struct connection *c = http_connection_release(hc, &opening_events, opening, &early);
     int fd = c->wsi == NULL ? -1 : fcntl(lws_get_socket_fd(c->wsi), F_DUPFD_CLOEXEC, 0);
     *opening = (struct opening){ .tunnel = { .fd = fd, .tls = c->tls }, .done = done, .self = self };
     c->tls = NULL;

@@ -1,5 +1,6 @@
-/* A request that becomes a stream of bytes in both directions (RFC 9110, section 7.8), for a protocol of our own. Its socket leaves the loop, so
- * that another thread can serve it. The other end speaks first, once it has the answer. */
+/* Upgrades an HTTP connection to a bidirectional byte stream for a perun protocol (RFC 9110, section 7.8). The socket
+ * is removed from the loop so that another thread can serve it. The client sends first, after it has received the 101
+ * response. */
 #pragma once
 
 #include "common/net/http_server.h"
@@ -7,13 +8,14 @@
 
 #define HTTP_TUNNEL_ANSWER(protocol) "HTTP/1.1 101 Switching Protocols\r\nupgrade: " protocol "\r\nconnection: Upgrade\r\n\r\n"
 
-struct http_tunnel {                     /* owns both */
-    int fd;                              /* -1: the system had none left */
-    struct tls *tls;                     /* NULL: plain */
+struct http_tunnel { /* Owns the descriptor and the TLS session. */
+    int fd; /* -1 if the descriptor could not be duplicated. */
+    struct tls *tls; /* NULL without TLS. */
 };
 
-/* Does the request ask for that? Then it may be opened, or answered otherwise. */
+/* True if the request asks for an upgrade to `protocol`. The handler may then open a tunnel or respond normally. */
 bool http_tunnel_is_wanted(const struct http_request *request, const char *protocol);
-/* request is dead after it. done runs once, never inside this call, and takes the tunnel: it has to send HTTP_TUNNEL_ANSWER. */
+/* Detaches the socket and frees the request. `done` is called once, later, on the loop's thread. It takes ownership of
+ * the tunnel and must send HTTP_TUNNEL_RESPONSE. */
 void http_tunnel_open(struct http_request *request, void (*done)(void *self, struct http_tunnel tunnel), void *self);
 void http_tunnel_close(struct http_tunnel tunnel);

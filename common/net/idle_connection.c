@@ -1,8 +1,10 @@
+/* The keep-alive connection pool of the HTTP client. */
 #include "common/net/idle_connection.h"
 
 #include "common/base/mem.h"
 
-#define IDLE_MS 5000u                    /* far below LIMIT_KEEPALIVE_TIMEOUT_MS: it is never the server that ends it for being idle */
+/* Well below LIMIT_KEEPALIVE_TIMEOUT_MS, so that the client closes an idle connection before the server does. */
+#define IDLE_MS 5000u
 
 struct idle {
     struct loop_member member;
@@ -33,7 +35,7 @@ static void on_deadline(void *self)
     drop(release(self));
 }
 
-/* It would be taken for the answer to the next request. */
+/* Close the connection, because unsolicited data would be mistaken for the next response. */
 static void on_data(void *self, struct bytes data UNUSED)
 {
     drop(release(self));

@@ -1,4 +1,4 @@
-/* What the files of common/net share and nobody else sees: the loop's fields, tasks of the next turn, members closed at stop. */
+/* Loop internals that are private to common/net: the loop struct, deferred tasks and shutdown registration. */
 #pragma once
 
 #include <libwebsockets.h>
@@ -12,14 +12,14 @@
 #define NET_PROTOCOL_NAME "perun"
 #define NET_SIGNALS_COUNT 3
 
-/* A call at the next turn of the loop, embedded in its owner. */
+/* A callback that runs in the next loop iteration. The struct is embedded in its owner. */
 struct loop_task {
     struct list node;
     net_timer_fn fn;
     void *arg;
 };
 
-/* A server, socket or call that net_loop_stop must end. */
+/* A server, socket or HTTP call that net_loop_stop must close. */
 struct loop_member {
     struct list node;
     void (*on_stop)(struct loop_member *member);
@@ -27,14 +27,14 @@ struct loop_member {
 
 struct net_loop {
     uv_loop_t uv;
-    struct lws_context *lws;             /* NULL once it is destroyed */
-    struct lws_vhost *vhost;             /* adopts our sockets */
-    struct tls_context *tls_clients;     /* for outgoing connections; NULL before the first */
-    uv_idle_t turn;                      /* runs tasks, active while there are any */
-    uv_prepare_t before_wait;            /* for net_loop_run_until */
+    struct lws_context *lws; /* NULL after the context is destroyed. */
+    struct lws_vhost *vhost; /* All sockets are adopted into this vhost. */
+    struct tls_context *tls_clients; /* TLS context for outgoing connections. May be NULL until first use. */
+    uv_idle_t turn; /* Runs the queued tasks. Active only while tasks are queued. */
+    uv_prepare_t before_wait; /* Checks the stop condition of net_loop_run_until. */
     const bool *is_done;
     bool is_late;
-    uv_timer_t deadline_timer;           /* looks for passed deadlines */
+    uv_timer_t deadline_timer; /* Periodically checks connection deadlines. */
     uv_signal_t signals[NET_SIGNALS_COUNT];
     bool has_signals;
     void (*on_signal)(void *arg, int signal_number);
@@ -43,29 +43,29 @@ struct net_loop {
     struct list members;
     struct list connections;
     struct list timers;
-    struct map accepted_by_ip;           /* address -> number of plain HTTP connections */
-    struct map idle_by_origin;           /* of idle_connection.c */
+    struct map accepted_by_ip; /* Maps a client address to its number of HTTP connections, excluding upgraded ones. */
+    struct map idle_by_origin; /* The keep-alive pool (idle_connection.c). */
     uint32_t accepted_count;
     uint32_t accepted_max;
     struct loop_task teardown_task;
     bool is_stopping;
-    struct rng rng;                      /* WebSocket masks and keys */
+    struct rng rng; /* Generates WebSocket masks and keys. */
     uint64_t date_s;
     char date[32];
 };
 
 void loop_task_init(struct loop_task *task, net_timer_fn fn, void *arg);
-void loop_task_post(struct net_loop *loop, struct loop_task *task);      /* no effect if it is queued already */
+void loop_task_post(struct net_loop *loop, struct loop_task *task); /* Does nothing if the task is already queued. */
 void loop_task_cancel(struct loop_task *task);
 void loop_member_add(struct net_loop *loop, struct loop_member *member, void (*on_stop)(struct loop_member *member));
 void loop_member_remove(struct loop_member *member);
-/* To be called when a connection is gone: a stopping loop then goes on with its teardown. */
+/* Call this after freeing a connection. A stopping loop continues its teardown once no connection is left. */
 void loop_connection_gone(struct net_loop *loop);
-/* "Sun, 06 Nov 1994 08:49:37 GMT", made once a second. */
+/* Returns the current time for the Date header, such as "Sun, 06 Nov 1994 08:49:37 GMT". Cached for one second. */
 const char *loop_http_date(struct net_loop *loop);
 
-/* ---- the library below, library.c ---- */
-/* Creates loop->lws and loop->vhost. ERR_IO. */
+/* ---- libwebsockets setup (library.c) ---- */
+/* Creates loop->lws and loop->vhost. Returns ERR_IO on failure. */
 MUST_CHECK int library_open(struct net_loop *loop);
-/* Raises the soft limit of open files as far as `connections_max` needs it and says how many connections fit. */
+/* Tries to raise the soft open file limit to fit `connections_max`. Returns the number of connections that fit. */
 uint32_t library_descriptors_reserve(uint32_t connections_max);

@@ -1,5 +1,5 @@
-/* The context of libwebsockets: it adopts our sockets as raw ones, waits for them on the libuv loop, reads and writes. Its own
- * TLS, HTTP and WebSocket code is never entered: what hostile bytes do to it is told in the README of this folder. */
+/* Sets up the libwebsockets context, which polls and reads raw sockets on the libuv loop. The library's own TLS, HTTP
+ * and WebSocket code is never used. The README in this directory explains why. */
 #include <sys/resource.h>
 
 #include "common/base/clock.h"
@@ -9,10 +9,10 @@
 #include "common/net/internal.h"
 
 #define LOG_LINES_PER_S_MAX 10u
-#define READ_BUFFER_BYTES 16384u                 /* one for the whole loop */
-#define DESCRIPTORS_RESERVE 192u                 /* disk, brokers, peers, the library's own */
+#define READ_BUFFER_BYTES 16384u /* One read buffer is shared by all connections of a loop. */
+#define DESCRIPTORS_RESERVE 192u /* Reserved for files, brokers, peers and libwebsockets itself. */
 #define DIALS_RESERVE 2048u
-#define DESCRIPTORS_TABLE_MAX 65536u             /* the library keeps and clears arrays of this length */
+#define DESCRIPTORS_TABLE_MAX 65536u /* libwebsockets allocates and zeroes arrays of this length. */
 
 static const struct lws_protocols protocols[] = {
     { .name = NET_PROTOCOL_NAME, .callback = connection_library_callback, .tx_packet_size = CONNECTION_WRITE_BYTES_MAX },
@@ -21,7 +21,7 @@ static const struct lws_protocols protocols[] = {
 
 static void on_library_log(int level, const char *line)
 {
-    static uint64_t second;                      /* a lost update only shifts the limit by a line */
+    static uint64_t second; /* A race on these counters is harmless. It changes the rate limit by one line. */
     static unsigned lines;
     (void)level;
     uint64_t now_s = clock_monotonic_ms() / 1000;
@@ -54,8 +54,8 @@ static void unref_handle(uv_handle_t *handle, void *arg)
     uv_unref(handle);
 }
 
-/* The library sizes its tables by the limit of open files and fills them with zeros: a container with a limit of a million
- * would pay 16 MB. So it sees a smaller limit while it is created. */
+/* Temporarily lowers the open file limit while the context is created. libwebsockets sizes its tables by that limit, so
+ * a limit of one million would cost 16 MB. */
 static struct lws_context *context_create(struct lws_context_creation_info *info)
 {
     struct rlimit limit;
@@ -81,7 +81,7 @@ int library_open(struct net_loop *loop)
     };
     loop->lws = context_create(&info);
     if (loop->lws == NULL) return ERR_IO;
-    /* The library's own handles must not keep a loop alive on which nothing is left to wait for. */
+    /* The library's handles must not keep an otherwise idle loop alive. */
     uv_walk(&loop->uv, unref_handle, NULL);
     struct lws_context_creation_info ours = { .port = CONTEXT_PORT_NO_LISTEN, .vhost_name = NET_PROTOCOL_NAME, .protocols = protocols };
     loop->vhost = lws_create_vhost(loop->lws, &ours);

@@ -1,3 +1,4 @@
+/* Accepts TCP connections and enforces the connection limits. */
 #include "common/net/listener.h"
 
 #include <errno.h>
@@ -10,8 +11,8 @@
 #include "common/net/connection.h"
 
 #define LISTEN_BACKLOG 1024
-#define ACCEPTS_PER_TURN 64                      /* then others get their turn */
-#define PAUSE_MS 100u                            /* without descriptors */
+#define ACCEPTS_PER_TURN 64 /* Prevents a flood of connections from starving the loop. */
+#define PAUSE_MS 100u /* How long to stop accepting when file descriptors run out. */
 
 struct listener {
     uv_poll_t poll;
@@ -25,7 +26,8 @@ struct listener {
 
 static void on_readable(uv_poll_t *poll, int status, int events);
 
-/* Told in one segment without reading; lost if the client has sent already and the kernel answers that with a reset. */
+/* Sends a best-effort 503 without reading the request. If the client has already sent data, the kernel resets the
+ * connection and the response may be lost. */
 static void refuse(struct listener *l, int fd, const char *peer, const char *text)
 {
     char answer[384], body[160];
@@ -63,7 +65,7 @@ static void on_pause_over(void *arg)
     uv_poll_start(&l->poll, UV_READABLE, on_readable);
 }
 
-/* A listening socket that stays readable would keep the loop spinning. */
+/* Stop polling for a while. The socket stays readable while accept fails, which would cause a busy loop. */
 static void pause_accepting(struct listener *l)
 {
     uv_poll_stop(&l->poll);
@@ -153,7 +155,7 @@ void listener_close(struct listener *l)
 {
     if (l == NULL) return;
     net_timer_stop(&l->pause_timer);
-    /* The address must be free when this returns: a successor may bind it at once. */
+    /* Release the address now, because another listener may bind it before the descriptor is closed. */
     shutdown(l->fd, SHUT_RDWR);
     uv_close((uv_handle_t *)&l->poll, free_listener);
 }

@@ -1,5 +1,7 @@
-/* The loop: tasks of the next turn, timers, signals, and the order of the end. At stop the members close themselves, then
- * the last connection takes the library's context with it, then uv_run has nothing left and returns. */
+/* The event loop with its deferred tasks, timers and signals.
+ *
+ * On shutdown, the registered members close first. The libwebsockets context is destroyed after the last connection has
+ * closed. uv_run then returns because no handle is left. */
 #include "common/net/loop.h"
 
 #include <signal.h>
@@ -34,11 +36,12 @@ void loop_task_init(struct loop_task *task, net_timer_fn fn, void *arg)
     task->arg = arg;
 }
 
-/* An idle handle runs once a turn, whatever it starts itself; a timer of 0 ms would run again in the same turn. */
+/* Tasks use an idle handle, which runs exactly once per iteration. A 0 ms timer could fire again in the same
+ * iteration. */
 static void on_turn(uv_idle_t *idle)
 {
     struct net_loop *loop = container_of(idle, struct net_loop, turn);
-    struct list batch;                           /* what is posted from now on belongs to the turn after this one */
+    struct list batch; /* Tasks posted while this batch runs wait for the next iteration. */
     list_init(&batch);
     while (!list_is_empty(&loop->tasks)) {
         struct list *node = loop->tasks.next;
@@ -57,7 +60,7 @@ void loop_task_post(struct net_loop *loop, struct loop_task *task)
 {
     if (!list_is_empty(&task->node)) return;
     list_append(&loop->tasks, &task->node);
-    uv_idle_start(&loop->turn, on_turn);         /* no effect if it runs already */
+    uv_idle_start(&loop->turn, on_turn); /* Does nothing if the handle is already active. */
 }
 
 void loop_task_cancel(struct loop_task *task)
@@ -83,7 +86,7 @@ void net_loop_defer(struct net_loop *loop, net_timer_fn fn, void *arg)
     loop_task_post(loop, &call->task);
 }
 
-/* ---- members and the end ---- */
+/* ---- shutdown ---- */
 void loop_member_add(struct net_loop *loop, struct loop_member *member, void (*on_stop)(struct loop_member *member))
 {
     member->on_stop = on_stop;
@@ -99,13 +102,15 @@ static void teardown(void *arg)
 {
     struct net_loop *loop = arg;
     if (!list_is_empty(&loop->connections) || loop->lws == NULL) return;
-    lws_context_destroy(loop->lws);              /* its handles close in later turns; the second call is in net_loop_close */
+    /* The context closes its handles asynchronously. net_loop_close makes the required second call. */
+    lws_context_destroy(loop->lws);
 }
 
 void loop_connection_gone(struct net_loop *loop)
 {
     if (!list_is_empty(&loop->connections)) return;
-    uv_timer_stop(&loop->deadline_timer);        /* no deadline is left, and a loop that stops would wait for the next look at them */
+    /* No deadlines remain, and a running timer would delay shutdown until its next tick. */
+    uv_timer_stop(&loop->deadline_timer);
     if (loop->is_stopping) loop_task_post(loop, &loop->teardown_task);
 }
 
@@ -115,7 +120,7 @@ void net_loop_stop(struct net_loop *loop)
     loop->is_stopping = true;
     for (int i = 0; loop->has_signals && i < NET_SIGNALS_COUNT; i++) uv_signal_stop(&loop->signals[i]);
     LIST_EACH(node, &loop->timers) uv_unref((uv_handle_t *)&container_of(node, struct net_timer, node)->uv);
-    struct list stopping;                        /* on_stop may remove any member, itself included */
+    struct list stopping; /* Use a separate list, because on_stop may remove any member, including its own. */
     list_init(&stopping);
     while (!list_is_empty(&loop->members)) {
         struct list *node = loop->members.next;
@@ -177,7 +182,8 @@ static void set_true(void *arg)
 {
     *(bool *)arg = true;
 }
-/* Timers run before the loop waits: without a look in between it would wait for ever after the last of them has come. */
+/* Checks the stop condition just before the loop polls. Timers run earlier in the iteration, so the loop could
+ * otherwise block forever after the last timer has fired. */
 static void on_before_wait(uv_prepare_t *prepare)
 {
     struct net_loop *loop = container_of(prepare, struct net_loop, before_wait);
@@ -223,7 +229,7 @@ void net_loop_close(struct net_loop *loop)
         free(loop);
         return;
     }
-    /* Somebody's handle still points into the loop: keeping the memory is safer than freeing it under that handle. */
+    /* An open handle still references the loop. Leak the loop to avoid a use after free. */
     log_event(EVENT_INTERNAL_ERROR, "text=%s", log_quote("a handle was still open when its loop was closed"));
 }
 
@@ -231,7 +237,7 @@ void net_loop_close(struct net_loop *loop)
 static void on_net_timer(uv_timer_t *uv)
 {
     struct net_timer *timer = container_of(uv, struct net_timer, uv);
-    timer->fn(timer->arg);                       /* may free the timer */
+    timer->fn(timer->arg); /* The callback may free the timer. */
 }
 
 struct net_timer *net_timer_start(struct net_loop *loop, uint64_t after_ms, uint64_t repeat_ms, net_timer_fn fn, void *arg)
@@ -241,7 +247,7 @@ struct net_timer *net_timer_start(struct net_loop *loop, uint64_t after_ms, uint
     timer->arg = arg;
     list_append(&loop->timers, &timer->node);
     uv_timer_init(&loop->uv, &timer->uv);
-    uv_update_time(&loop->uv);                   /* a loop that was busy would otherwise fire too early */
+    uv_update_time(&loop->uv); /* Refresh the cached time, or the timer would fire early after a long callback. */
     uv_timer_start(&timer->uv, on_net_timer, after_ms, repeat_ms);
     if (loop->is_stopping) uv_unref((uv_handle_t *)&timer->uv);
     return timer;
@@ -274,7 +280,7 @@ void net_loop_on_signal(struct net_loop *loop, void (*fn)(void *arg, int signal_
     loop->on_signal_arg = arg;
     if (loop->has_signals) return;
     loop->has_signals = true;
-    signal(SIGCHLD, SIG_IGN);                               /* process 1 of a container adopts orphans: the kernel reaps them */
+    signal(SIGCHLD, SIG_IGN); /* Let the kernel reap children, including orphans inherited as PID 1 of a container. */
     for (int i = 0; i < NET_SIGNALS_COUNT; i++) {
         uv_signal_init(&loop->uv, &loop->signals[i]);
         loop->signals[i].data = loop;
@@ -295,7 +301,8 @@ const char *loop_http_date(struct net_loop *loop)
     time_t time = (time_t)now_s;
     struct tm parts;
     gmtime_r(&time, &parts);
-    strftime(loop->date, sizeof loop->date, "%a, %d %b %Y %H:%M:%S GMT", &parts);    /* the C locale is never changed */
+    /* Day and month names are English because the process always uses the C locale. */
+    strftime(loop->date, sizeof loop->date, "%a, %d %b %Y %H:%M:%S GMT", &parts);
     loop->date_s = now_s;
     return loop->date;
 }

@@ -1,4 +1,5 @@
-/* A mutex held for a few instructions and one uv_async_t: coalesced wake-ups are fine because the reader takes the whole list. */
+/* A mailbox is a mutex-protected list plus a uv_async_t. libuv may coalesce wake-ups, which is safe because the reader
+ * always takes the whole list. */
 #include "common/net/mailbox.h"
 
 #include <stdbool.h>
@@ -24,7 +25,7 @@ static void deliver(struct mailbox *mailbox)
     mailbox->last = &mailbox->first;
     uv_mutex_unlock(&mailbox->mutex);
     while (item != NULL) {
-        struct mailbox_item *next = item->next;          /* on_item may free the item */
+        struct mailbox_item *next = item->next; /* on_item may free the item. */
         mailbox->on_item(mailbox->self, item);
         item = next;
     }
@@ -61,7 +62,7 @@ void mailbox_post(struct mailbox *mailbox, struct mailbox_item *item)
     bool was_empty = mailbox->first == NULL;
     *mailbox->last = item;
     mailbox->last = &item->next;
-    /* Inside the lock, so that a mailbox_close that follows the last post cannot close the handle under it. */
+    /* Signal while holding the lock, so that mailbox_close cannot close the handle during this call. */
     if (was_empty) uv_async_send(&mailbox->async);
     uv_mutex_unlock(&mailbox->mutex);
 }

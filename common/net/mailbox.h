@@ -1,4 +1,5 @@
-/* A queue from any threads to one loop: post never blocks and wakes the loop; items arrive in order per poster. */
+/* A multi-producer queue that delivers items to one event loop. Posting wakes the loop and never waits for it. Items
+ * from the same thread arrive in order. */
 #pragma once
 
 #include <uv.h>
@@ -6,12 +7,14 @@
 #include "common/base/err.h"
 
 struct mailbox;
-struct mailbox_item {                    /* first member of the caller's struct */
+struct mailbox_item { /* Embed this as the first field of the posted struct. */
     struct mailbox_item *next;
 };
 
-/* on_item runs on the loop's thread and takes the item. Items left at close are given to it as well. */
+/* Creates a mailbox, or returns ERR_IO. on_item runs on the loop's thread and takes ownership of each item. It also
+ * receives the items that are still queued at close. */
 MUST_CHECK int mailbox_open(struct mailbox **out, uv_loop_t *loop, void (*on_item)(void *self, struct mailbox_item *item), void *self);
-void mailbox_post(struct mailbox *mailbox, struct mailbox_item *item);   /* takes item; any thread */
-/* No post may follow. done (may be NULL) runs on the loop when the handle is closed. */
+void mailbox_post(struct mailbox *mailbox, struct mailbox_item *item); /* Takes ownership of `item`. Thread-safe. */
+/* Closes and frees the mailbox. No thread may post afterwards. `done`, if not NULL, runs on the loop once the mailbox
+ * is closed. */
 void mailbox_close(struct mailbox *mailbox, void (*done)(void *arg), void *arg);

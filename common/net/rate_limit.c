@@ -1,3 +1,4 @@
+/* Token buckets per client address, with LRU eviction. */
 #include "common/net/rate_limit.h"
 
 #include "common/base/limits.h"
@@ -6,7 +7,7 @@
 struct bucket {
     struct list node;
     char *address;
-    uint64_t tokens;                     /* in thousandths: what a millisecond brings is a whole number */
+    uint64_t tokens; /* In thousandths of a token, so that the refill per millisecond is an integer. */
     uint64_t filled_at_ms;
 };
 

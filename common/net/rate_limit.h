@@ -1,4 +1,5 @@
-/* How many requests a client address may send: one token bucket per address, refilled by the passing of time. Pure. */
+/* Request rate limiter with one token bucket per client address. A bucket holds tokens for two seconds. The caller
+ * supplies the time. Not thread-safe. */
 #pragma once
 
 #include <stdbool.h>
@@ -7,16 +8,17 @@
 #include "common/base/list.h"
 #include "common/base/map.h"
 
-#define RATE_LIMIT_RETRY_S "1"          /* the lowest rate is one a second */
+#define RATE_LIMIT_RETRY_S "1" /* One second is always enough, because the lowest rate is one request per second. */
 
 struct rate_limit {
-    uint64_t per_second;      /* 0: everything is admitted; at most LIMIT_RATE_LIMIT_MAX */
-    struct map buckets;       /* address -> struct bucket */
-    struct list by_age;       /* the one used longest ago first */
+    uint64_t per_second; /* At most LIMIT_RATE_LIMIT_MAX. 0 disables the limit. */
+    struct map buckets; /* Maps an address to its struct bucket. */
+    struct list by_age; /* Buckets, least recently used first. */
 };
 
 void rate_limit_init(struct rate_limit *limit, uint64_t per_second);
 void rate_limit_free(struct rate_limit *limit);
-/* Takes one token of `address`. False: there is none, and there will be one within RATE_LIMIT_RETRY_S. Beyond
- * LIMIT_RATE_LIMIT_IPS_MAX addresses the one used longest ago is forgotten: memory is worth more than its debt. */
+/* Consumes one token for `address`. Returns false if the bucket is empty, in which case a token becomes available
+ * within RATE_LIMIT_RETRY_S. To bound memory, the least recently used bucket is evicted beyond LIMIT_RATE_LIMIT_IPS_MAX
+ * addresses. */
 bool rate_limit_admit(struct rate_limit *limit, const char *address, uint64_t now_ms);

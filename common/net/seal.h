@@ -30,7 +30,8 @@
 /* Longer than the timeout of any request. */
 #define SEAL_GRANT_LIFETIME_MS 15000u
 
-/* Zeroed is empty. Both sides need one key in common, which allows rotation. */
+/* A set of keys, empty when zeroed. The client and the server need only one key in common, which allows key
+ * rotation. */
 struct seal_keys {
     uint8_t items[SEAL_KEYS_MAX][SEAL_KEY_BYTES];
     unsigned count;

@@ -1,3 +1,4 @@
+/* Creates and verifies the HMAC tickets that authorize state transfers. */
 #include "common/net/ticket.h"
 
 #include <inttypes.h>

@@ -1,5 +1,5 @@
-/* A ticket proves that who issued it knows the key of the one that checks it, and is good for one thing: so a coordinator lets one worker ask
- * another for that thing without giving the key away. */
+/* Tickets authorize a specific state transfer between workers. A ticket is an HMAC made with the key of the worker that
+ * verifies it. A coordinator can therefore grant another worker access without revealing that key. Thread-safe. */
 #pragma once
 
 #include <stdbool.h>
@@ -7,8 +7,9 @@
 
 #include "common/base/text.h"
 
-#define TICKET_BYTES 65                  /* HMAC-SHA256 in hexadecimal digits */
+#define TICKET_BYTES 65 /* HMAC-SHA256 in hexadecimal, plus the terminator. */
 
-/* For the state that `pipeline_id` had at `epoch`, to go on from at `for_epoch`. `key` NULL is "". */
+/* Creates the ticket to fetch the state of `pipeline_id` at `epoch` and resume from it at `for_epoch`. A NULL key is
+ * treated as "". */
 void ticket_for_state(char out[TICKET_BYTES], const char *key, const char *pipeline_id, uint64_t epoch, uint64_t for_epoch);
-bool ticket_is(const char *ticket, struct text presented);               /* in constant time */
+bool ticket_is(const char *ticket, struct text presented); /* Compares in constant time. */

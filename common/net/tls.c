@@ -1,3 +1,4 @@
+/* TLS sessions on OpenSSL memory BIOs. */
 #include "common/net/tls.h"
 
 #include <openssl/err.h>
@@ -12,7 +13,7 @@
 
 struct tls {
     SSL *ssl;
-    BIO *from_wire;                      /* owned by ssl */
+    BIO *from_wire; /* Both BIOs are owned by `ssl`. */
     BIO *to_wire;
     bool is_open;
     const char *refusal;
@@ -25,7 +26,7 @@ static struct tls *new_session(struct tls_context *context)
     tls->from_wire = BIO_new(BIO_s_mem());
     tls->to_wire = BIO_new(BIO_s_mem());
     INVARIANT(tls->ssl != NULL && tls->from_wire != NULL && tls->to_wire != NULL);
-    BIO_set_mem_eof_return(tls->from_wire, -1);          /* empty means "wait", not "end" */
+    BIO_set_mem_eof_return(tls->from_wire, -1); /* Make reads from an empty buffer report "retry" instead of EOF. */
     SSL_set_bio(tls->ssl, tls->from_wire, tls->to_wire);
     return tls;
 }
@@ -38,7 +39,7 @@ struct tls *tls_connect(struct tls_context *context, const char *host)
         SSL_set_tlsext_host_name(tls->ssl, host);
         INVARIANT(SSL_set1_host(tls->ssl, host) == 1);
     }
-    ERR_clear_error();                                   /* "not an address" */
+    ERR_clear_error(); /* Discard the error that OpenSSL queues if `host` is not an IP address. */
     return tls;
 }
 
@@ -64,33 +65,33 @@ static void move_to_wire(struct tls *tls, struct bytes_buffer *wire)
     (void)BIO_reset(tls->to_wire);
 }
 
-/* What the peer said about our certificate, or NULL if the error is another one. */
+/* Describes why the peer rejected the local certificate. Returns NULL for unrelated errors. */
 static const char *refusal_by_peer(void)
 {
     switch (ERR_GET_REASON(ERR_peek_error())) {
     case SSL_R_TLSV13_ALERT_CERTIFICATE_REQUIRED:
-    case SSL_R_SSLV3_ALERT_HANDSHAKE_FAILURE:            /* says TLS 1.2 */
-        return "the peer asks for a certificate";
+    case SSL_R_SSLV3_ALERT_HANDSHAKE_FAILURE: /* TLS 1.2 uses this alert for a missing client certificate. */
+        return "the peer requires a client certificate";
     case SSL_R_SSLV3_ALERT_BAD_CERTIFICATE:
     case SSL_R_SSLV3_ALERT_UNSUPPORTED_CERTIFICATE:
     case SSL_R_SSLV3_ALERT_CERTIFICATE_UNKNOWN:
     case SSL_R_TLSV1_ALERT_UNKNOWN_CA:
         return "the peer does not accept our certificate";
     case SSL_R_SSLV3_ALERT_CERTIFICATE_EXPIRED:
-        return "the peer says that our certificate has expired";
+        return "the peer reports that our certificate has expired";
     case SSL_R_SSLV3_ALERT_CERTIFICATE_REVOKED:
-        return "the peer says that our certificate is revoked";
+        return "the peer reports that our certificate is revoked";
     default:
         return NULL;
     }
 }
 
-/* Why we do not accept the peer's certificate; `code` of OpenSSL says it to those who know X.509. */
+/* Describes why the peer's certificate failed verification. Common cases get simpler wording than OpenSSL's. */
 static const char *refusal_by_us(long code)
 {
     switch (code) {
     case X509_V_ERR_CERT_HAS_EXPIRED: return "the peer's certificate has expired";
-    case X509_V_ERR_CERT_NOT_YET_VALID: return "the peer's certificate is not valid yet, by the clock of this host";
+    case X509_V_ERR_CERT_NOT_YET_VALID: return "the peer's certificate is not valid yet according to this host's clock";
     case X509_V_ERR_HOSTNAME_MISMATCH:
     case X509_V_ERR_IP_ADDRESS_MISMATCH:
         return "the peer's certificate is for another host";
@@ -100,12 +101,13 @@ static const char *refusal_by_us(long code)
     case X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT:
     case X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN:
     case X509_V_ERR_CERT_SIGNATURE_FAILURE:
-        return "the peer's certificate is by an authority that is unknown here";
+        return "the peer's certificate is signed by an unknown certificate authority";
     default: return X509_verify_cert_error_string(code);
     }
 }
 
-/* Who is refused dials again and again: the same is said once a minute. The texts are static. */
+/* Limits repeats of a message to one per minute, because a rejected client keeps reconnecting. Messages are static
+ * strings and are compared by address. */
 static bool is_news(const char *what)
 {
     static _Thread_local const char *said;
@@ -117,7 +119,7 @@ static bool is_news(const char *what)
     return true;
 }
 
-/* 0 for "more bytes are needed". */
+/* Maps an OpenSSL result to an error code. Returns 0 if more data is needed. */
 static int classify(struct tls *tls, int result)
 {
     int error = SSL_get_error(tls->ssl, result);
@@ -126,7 +128,8 @@ static int classify(struct tls *tls, int result)
     long verified = SSL_get_verify_result(tls->ssl);
     tls->refusal = verified != X509_V_OK ? refusal_by_us(verified) : refusal_by_peer();
     const char *what = tls->refusal == NULL ? "TLS" : tls->refusal;
-    if (SSL_is_server(tls->ssl)) log_event(EVENT_HTTP_REFUSED, "text=%s", log_quote(what));     /* debug: anybody can cause it */
+    /* Logged at debug level, because any client can trigger this error. */
+    if (SSL_is_server(tls->ssl)) log_event(EVENT_HTTP_REFUSED, "text=%s", log_quote(what));
     else if (is_news(what)) tls_log_error(what);
     return tls->refusal == NULL ? ERR_PROTOCOL : ERR_AUTH;
 }

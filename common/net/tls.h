@@ -1,5 +1,8 @@
-/* TLS for either end of a connection: bytes in, bytes out, no socket. What libwebsockets does on sockets that it adopts is not used: it cuts
- * them 5 s after the handshake, and cannot take a renewed certificate without risking the one it has. For common/net and for clients of other protocols. */
+/* Client and server TLS on memory buffers. The caller does the socket I/O. Used by common/net and by clients of other
+ * protocols.
+ *
+ * The TLS support of libwebsockets is not used. It closes adopted sockets 5 s after the handshake, and a failed
+ * certificate reload can break the certificate in use. */
 #pragma once
 
 #include <stdbool.h>
@@ -7,35 +10,41 @@
 #include "common/base/bytes.h"
 #include "common/base/err.h"
 
-struct tls_context;                      /* certificates; used by one thread */
+struct tls_context; /* Holds the certificates. Use each context from one thread only. */
 struct tls;
 
 enum tls_end { TLS_CLIENT, TLS_SERVER };
 
-struct tls_files {                       /* copied; any may be NULL */
-    const char *ca;                      /* who the peer must be signed by. Clients without it: the system's authorities; servers: any peer */
+struct tls_files { /* The paths are copied. Each may be NULL. */
+    /* CA file for verifying the peer. If NULL, clients use the system CAs and servers accept any client. */
+    const char *ca;
     const char *cert;
     const char *key;
 };
 
-/* ERR_INVALID: a file cannot be used (the log says why). Files that are replaced later are read again by the next session; if they cannot be
- * used, or the certificate has expired, the log says so and the former stay in use. */
+/* Loads the files. Returns ERR_INVALID and logs the cause if a file is unusable.
+ * Changed files are reloaded when the next session starts. If the new files are unusable or the new certificate has
+ * expired, the problem is logged and the previous certificate stays in use. */
 MUST_CHECK int tls_context_open(struct tls_context **out, enum tls_end end, const struct tls_files *files);
-/* Sessions made with it live on. */
+/* Frees the context. Existing sessions remain valid. */
 void tls_context_close(struct tls_context *context);
-/* Wall time at which the own certificate that is in use ends; 0: none, or context is NULL. */
+/* Returns the expiry of the local certificate in Unix milliseconds. Returns 0 if there is no certificate or `context`
+ * is NULL. */
 uint64_t tls_context_expires_ms(struct tls_context *context);
 
-/* host is the name or address the peer's certificate must be for. */
+/* Creates a client session. The server's certificate must match `host`, a name or an IP address. */
 struct tls *tls_connect(struct tls_context *context, const char *host);
 struct tls *tls_accept(struct tls_context *context);
 void tls_free(struct tls *tls);
-/* Takes what came from the network. What must go there is appended to *wire (also after an error: the peer is told), plain bytes to *plain.
- * ERR_AUTH: one end does not accept the other; ERR_PROTOCOL; ERR_CLOSED: the peer said goodbye (*plain is valid then). */
+/* Processes bytes received from the network. Appends decrypted data to *plain and data to send to *wire. Send *wire
+ * even after an error, because it contains the TLS alert.
+ * Returns ERR_AUTH if either side rejects a certificate, ERR_CLOSED if the peer sent close_notify, or ERR_PROTOCOL for
+ * other errors. *plain is still valid after ERR_CLOSED. */
 MUST_CHECK int tls_take(struct tls *tls, struct bytes data, struct bytes_buffer *plain, struct bytes_buffer *wire);
-bool tls_is_open(const struct tls *tls);                         /* the handshake is over */
-/* After ERR_AUTH: what is wrong with whose certificate (static); else NULL. */
+bool tls_is_open(const struct tls *tls); /* True once the handshake is complete. */
+/* Returns a static description of the certificate problem after ERR_AUTH, or NULL otherwise. */
 const char *tls_refusal(const struct tls *tls);
-/* Only when it is open. */
+/* Encrypts `plain` and appends the result to *wire. The handshake must be complete. */
 MUST_CHECK int tls_write(struct tls *tls, struct bytes plain, struct bytes_buffer *wire);
+/* Appends a close_notify alert to *wire. */
 void tls_say_goodbye(struct tls *tls, struct bytes_buffer *wire);

@@ -1,4 +1,5 @@
-/* Certificates and keys, read from files that are replaced while the process runs. A set of files is used whole or not at all. */
+/* Loads certificates and keys, and reloads them when the files change. A reload takes effect only if all files are
+ * valid. */
 #include <openssl/err.h>
 #include <pthread.h>
 #include <sys/stat.h>
@@ -9,7 +10,7 @@
 #include "common/base/mem.h"
 #include "common/net/tls_internal.h"
 
-struct file_mark {                       /* tells whether a path still leads to the same content */
+struct file_mark { /* File metadata, used to detect changes. */
     dev_t device;
     ino_t inode;
     off_t bytes;
@@ -19,10 +20,10 @@ struct file_mark {                       /* tells whether a path still leads to 
 struct tls_context {
     SSL_CTX *ssl;
     enum tls_end end;
-    char *paths[3];                      /* authorities, certificate, key */
-    struct file_mark marks[3];           /* when they were last read, with success or not */
-    uint64_t expires_ms;                 /* its own certificate; 0: it has none */
-    bool has_expired;                    /* and that was told */
+    char *paths[3]; /* CA file, certificate and private key. */
+    struct file_mark marks[3]; /* File metadata at the last load attempt, successful or not. */
+    uint64_t expires_ms; /* Expiry of the local certificate, or 0 if there is none. */
+    bool has_expired; /* The expiry has already been logged. */
 };
 
 void tls_log_error(const char *action)
@@ -47,11 +48,11 @@ static bool is_same_file(struct file_mark a, struct file_mark b)
            a.changed.tv_nsec == b.changed.tv_nsec;
 }
 
-/* ---- the system's authorities: reading them takes 27 ms and a megabyte, so all contexts of the process share them --------- */
+/* The system CA store. All contexts share it, because loading takes 27 ms and one megabyte. */
 static struct {
     pthread_mutex_t mutex;
     X509_STORE *store;
-    struct file_mark mark;               /* of the file, when it was read */
+    struct file_mark mark; /* Metadata of the CA file when it was loaded. */
 } authorities = { .mutex = PTHREAD_MUTEX_INITIALIZER };
 
 static const char *authorities_path(void)
@@ -68,7 +69,8 @@ static bool use_authorities(SSL_CTX *ssl)
         X509_STORE *store = X509_STORE_new();
         INVARIANT(store != NULL);
         if (X509_STORE_set_default_paths(store) == 1) {
-            X509_STORE_free(authorities.store);              /* contexts that have it keep it */
+            /* The store is reference-counted, so existing contexts can still use it. */
+            X509_STORE_free(authorities.store);
             authorities.store = store;
             authorities.mark = mark;
         } else {
@@ -81,14 +83,14 @@ static bool use_authorities(SSL_CTX *ssl)
     return is_good;
 }
 
-/* ---- one set of files ---- */
+/* ---- loading files ---- */
 static int refuse_password(char *buffer, int size, int is_writing, void *arg)
 {
     (void)buffer;
     (void)size;
     (void)is_writing;
     (void)arg;
-    return 0;                            /* the library would ask at the terminal and wait */
+    return 0; /* By default, OpenSSL would block on a passphrase prompt. */
 }
 
 static int choose_http(SSL *ssl, const unsigned char **out, unsigned char *out_length, const unsigned char *offered, unsigned int offered_length,
@@ -103,11 +105,12 @@ static int choose_http(SSL *ssl, const unsigned char **out, unsigned char *out_l
     return SSL_TLSEXT_ERR_OK;
 }
 
-/* Clients must show a certificate when there is an authority to judge it. */
+/* If a CA file is given, clients must present a certificate. */
 static bool prepare_server(SSL_CTX *ssl, const char *ca)
 {
     SSL_CTX_set_alpn_select_cb(ssl, choose_http, NULL);
-    SSL_CTX_set_session_cache_mode(ssl, SSL_SESS_CACHE_OFF);             /* tickets keep sessions at the client */
+    /* Resumption uses session tickets, which the client stores. */
+    SSL_CTX_set_session_cache_mode(ssl, SSL_SESS_CACHE_OFF);
     SSL_CTX_set_session_id_context(ssl, (const unsigned char *)"perun", 5);
     if (ca == NULL) return true;
     STACK_OF(X509_NAME) *names = SSL_load_client_CA_file(ca);
@@ -129,13 +132,13 @@ static bool use_certificate(SSL_CTX *ssl, const char *cert, const char *key)
                             SSL_CTX_use_PrivateKey_file(ssl, key == NULL ? cert : key, SSL_FILETYPE_PEM) == 1 && SSL_CTX_check_private_key(ssl) == 1);
 }
 
-/* Wall time at which its own certificate ends; 0: it has none. */
+/* Returns the expiry of the local certificate in Unix milliseconds, or 0 if there is none. */
 static uint64_t expiry_of(const SSL_CTX *ssl)
 {
     const X509 *certificate = SSL_CTX_get0_certificate(ssl);
-    struct tm end;
-    if (certificate == NULL || ASN1_TIME_to_tm(X509_get0_notAfter(certificate), &end) != 1) return 0;
-    time_t seconds = timegm(&end);
+    struct tm not_after;
+    if (certificate == NULL || ASN1_TIME_to_tm(X509_get0_notAfter(certificate), &not_after) != 1) return 0;
+    time_t seconds = timegm(&not_after);
     return seconds <= 0 ? 1 : (uint64_t)seconds * 1000;
 }
 
@@ -144,7 +147,7 @@ static bool is_over(uint64_t expires_ms)
     return expires_ms != 0 && clock_wall_ms() >= expires_ms;
 }
 
-/* NULL if a file cannot be used: *why (static) is the cause. */
+/* Builds an SSL_CTX from the files. Returns NULL with a static message in *why if a file is unusable. */
 static SSL_CTX *read_files(struct tls_context *context, const char **why)
 {
     SSL_CTX *ssl = SSL_CTX_new(context->end == TLS_SERVER ? TLS_server_method() : TLS_client_method());
@@ -153,7 +156,7 @@ static SSL_CTX *read_files(struct tls_context *context, const char **why)
         struct stat file;
         context->marks[i] = mark_of(context->paths[i]);
         if (context->paths[i] == NULL || stat(context->paths[i], &file) != 0 || S_ISREG(file.st_mode)) continue;
-        *why = "a file is none, but a pipe, a device or a folder";           /* reading it may never end */
+        *why = "a path refers to a pipe, device or directory instead of a regular file"; /* Reading a special file could block forever. */
         SSL_CTX_free(ssl);
         return NULL;
     }
@@ -173,7 +176,7 @@ static SSL_CTX *read_files(struct tls_context *context, const char **why)
 
 static void use(struct tls_context *context, SSL_CTX *ssl)
 {
-    SSL_CTX_free(context->ssl);          /* sessions that were made with it keep it */
+    SSL_CTX_free(context->ssl); /* The SSL_CTX is reference-counted, so existing sessions can still use it. */
     context->ssl = ssl;
     context->expires_ms = expiry_of(ssl);
     context->has_expired = false;
@@ -220,7 +223,7 @@ static bool is_replaced(const struct tls_context *context)
 
 static void renew(struct tls_context *context)
 {
-    const char *why = "it has expired";
+    const char *why = "the certificate has expired";
     SSL_CTX *ssl = read_files(context, &why);
     if (ssl == NULL || is_over(expiry_of(ssl))) {
         log_event(EVENT_CERTIFICATE_REFUSED, "file=%s why=%s", log_quote(own_file(context)), log_quote(why));

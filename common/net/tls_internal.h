@@ -1,11 +1,11 @@
-/* What tls_context.c (certificates) and tls.c (sessions) share. */
+/* Declarations shared by tls_context.c (certificates) and tls.c (sessions). */
 #pragma once
 
 #include <openssl/ssl.h>
 
 #include "common/net/tls.h"
 
-/* The certificates as they are in the files now. Borrowed until the next call. */
+/* Returns the current SSL_CTX, after reloading any changed files. The result is valid until the next call. */
 SSL_CTX *tls_context_current(struct tls_context *context);
-/* Logs the oldest error of the library and forgets them all. */
+/* Logs the oldest OpenSSL error and clears the error queue. */
 void tls_log_error(const char *action);

@@ -1,5 +1,6 @@
-/* A WebSocket on a connection. Its end is one function: the connection is left to finish by itself, on_close runs from a task,
- * so it comes once, after everything else, and never inside a call of the owner. */
+/* The WebSocket protocol on top of a connection. Every close path ends in mark_closed, which detaches the connection
+ * and defers on_close to a loop task. on_close therefore runs once, as the last callback, and never re-enters the
+ * owner. */
 #include "common/net/websocket.h"
 
 #include <openssl/evp.h>
@@ -12,13 +13,13 @@
 #include "common/net/http_tunnel.h"
 #include "common/net/websocket_frame.h"
 
-#define CLOSE_WAIT_MS 350u                       /* for the peer's Close; the timer of deadlines adds up to 100 */
+#define CLOSE_WAIT_MS 350u /* Time to wait for the peer's Close frame. The deadline timer adds up to 100 ms. */
 #define FLUSH_MS 1000u
 #define PONGS_UNSENT_BYTES_MAX 65536u
-#define KERNEL_BYTES_MAX (64 << 10)               /* asked for; the kernel doubles it for its own bookkeeping */
+#define KERNEL_BYTES_MAX (64 << 10) /* Requested send buffer size. The kernel doubles it for bookkeeping. */
 #define REASON_BYTES 128
-#define KEY_BYTES 25                             /* 16 bytes in base64 */
-#define ACCEPT_BYTES 29                          /* 20 bytes in base64 */
+#define KEY_BYTES 25 /* 16 bytes in base64, plus the terminator. */
+#define ACCEPT_BYTES 29 /* 20 bytes in base64, plus the terminator. */
 #define HANDSHAKE_GUID "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
 enum websocket_state { WS_HANDSHAKE, WS_OPEN, WS_CLOSING, WS_ENDED };
@@ -26,32 +27,34 @@ enum websocket_state { WS_HANDSHAKE, WS_OPEN, WS_CLOSING, WS_ENDED };
 struct websocket {
     struct net_loop *loop;
     struct loop_member member;
-    struct connection *connection;               /* NULL once it ended */
+    struct connection *connection; /* NULL after the socket has closed. */
     const struct websocket_handler *handler;
     enum websocket_state state;
     bool is_client;
-    bool is_started;                             /* accepted: the turn after http_upgrade has come */
+    /* Messages may be delivered. On a server socket, this is set one loop iteration after http_upgrade. */
+    bool is_started;
     struct websocket_decoder decoder;
-    struct bytes_buffer early;                   /* bytes before the start, or the head of the handshake's answer */
+    /* Buffers data received before is_started (server) or the handshake response (client). */
+    struct bytes_buffer early;
     size_t scanned;
-    struct bytes_buffer request;                 /* dialled: the handshake */
-    char accept[ACCEPT_BYTES];                   /* dialled: what the server must answer */
+    struct bytes_buffer request; /* The handshake request of a client socket. */
+    char accept[ACCEPT_BYTES]; /* The Sec-WebSocket-Accept value for this handshake. */
     unsigned code;
     unsigned http_status;
     char reason[REASON_BYTES];
     char peer[CONNECTION_ADDRESS_BYTES];
     char local[CONNECTION_ADDRESS_BYTES];
-    struct loop_task task;                       /* start, later end */
-    uint32_t patience_ms;                        /* 0: for ever */
-    uint64_t stalled_since_ms;                   /* 0: nothing waits */
-    uint64_t stalled_bytes;                      /* what the peer had not taken then */
+    struct loop_task task; /* Runs start, and is later reused for report_closed. */
+    uint32_t patience_ms; /* 0 disables stall detection. */
+    uint64_t stalled_since_ms; /* Time of the last observed progress, or 0 if no output is queued. */
+    uint64_t stalled_bytes; /* Unacknowledged bytes at stalled_since_ms. */
     struct http_server *server;
     struct list server_node;
 };
 
 static void end(struct websocket *ws, unsigned code, const char *reason);
 
-/* ---- the end ---- */
+/* ---- closing ---- */
 static void report_end(void *arg)
 {
     struct websocket *ws = arg;
@@ -66,7 +69,7 @@ static void report_end(void *arg)
     free(ws);
 }
 
-/* Leaves the connection, which is finished, aborted or gone already. */
+/* Detaches from the connection and schedules on_close. The connection must already be closing or closed. */
 static void end(struct websocket *ws, unsigned code, const char *reason)
 {
     if (ws->state == WS_ENDED) return;
@@ -109,14 +112,15 @@ static void on_peer_close(struct websocket *ws)
     struct websocket_decoder *d = &ws->decoder;
     if (ws->state == WS_OPEN && d->control_length > 2)
         snprintf(ws->reason, sizeof ws->reason, "%.*s", (int)(d->control_length - 2), (const char *)d->control + 2);
-    unsigned code = ws->state == WS_OPEN ? d->close_code : ws->code;     /* who closed first has named it */
+    /* The side that closed first determines the close code. */
+    unsigned code = ws->state == WS_OPEN ? d->close_code : ws->code;
     if (ws->state == WS_OPEN) send_close(ws, d->close_code, "");
     finish_and_end(ws, code, "closed by peer");
 }
 
 static void on_ping(struct websocket *ws)
 {
-    /* A peer that floods pings and reads nothing gets no more pongs: RFC 6455, section 5.5.3 allows to skip them. */
+    /* Skip pongs if the peer floods pings without reading. RFC 6455, section 5.5.3 allows this. */
     if (connection_unsent_bytes(ws->connection) > PONGS_UNSENT_BYTES_MAX || ws->state != WS_OPEN) return;
     send_frame(ws, WEBSOCKET_PONG, text_slice((const char *)ws->decoder.control, ws->decoder.control_length));
 }
@@ -157,7 +161,7 @@ static void make_accept(const char *key, char out[ACCEPT_BYTES])
     EVP_EncodeBlock((unsigned char *)out, digest, sizeof digest);
 }
 
-/* 16 bytes in base64. */
+/* A valid Sec-WebSocket-Key is 16 bytes encoded in base64. */
 static bool is_key(const char *key)
 {
     OWNED(bytes_buffer) bytes = { 0 };
@@ -186,9 +190,9 @@ static void on_handshake_data(struct websocket *ws)
     if (!http_head_take_answer(&ws->early, &ws->scanned, &head, &length)) return;
     const char *accept = head.status == 101 ? http_head_value(&head, "sec-websocket-accept") : NULL;
     if (head.status != 101) {
-        fail_handshake(ws, head.status, head.status == 0 ? "no HTTP answer to the handshake" : "handshake refused");
+        fail_handshake(ws, head.status, head.status == 0 ? "the handshake response is not valid HTTP" : "handshake refused");
     } else if (accept == NULL || strcmp(accept, ws->accept) != 0 || !http_head_has_token(&head, "upgrade", "websocket")) {
-        fail_handshake(ws, head.status, "the peer does not speak WebSocket");
+        fail_handshake(ws, head.status, "the peer does not support WebSocket");
     } else {
         ws->state = WS_OPEN;
         connection_set_deadline(ws->connection, 0);
@@ -201,7 +205,7 @@ static void on_handshake_data(struct websocket *ws)
     }
 }
 
-/* ---- events of the connection ---- */
+/* ---- connection callbacks ---- */
 static void on_data(void *self, struct bytes data)
 {
     struct websocket *ws = self;
@@ -213,7 +217,8 @@ static void on_data(void *self, struct bytes data)
     if (ws->is_client) on_handshake_data(ws);
 }
 
-/* Both ends speak unasked, so each must listen while it waits. What a peer causes beyond our own queue, by TLS, ends the listening. */
+/* Both sides can send at any time, so reading must continue while output is blocked. Reading pauses only if TLS replies
+ * triggered by the peer grow the output far beyond the message queue limit. */
 static void set_up(struct connection *connection)
 {
     connection_bound_output(connection, KERNEL_BYTES_MAX);
@@ -232,10 +237,10 @@ static void on_deadline(void *self)
 {
     struct websocket *ws = self;
     if (ws->state == WS_HANDSHAKE) {
-        fail_handshake(ws, 0, ws->connection->was_open ? "no answer to the handshake" : "cannot connect");
+        fail_handshake(ws, 0, ws->connection->was_open ? "no response to the handshake" : "cannot connect");
         return;
     }
-    connection_finish(ws->connection, FLUSH_MS);         /* the peer did not answer our Close */
+    connection_finish(ws->connection, FLUSH_MS); /* The peer did not respond to the Close frame. */
     end(ws, ws->code, NULL);
 }
 
@@ -270,7 +275,7 @@ static struct websocket *new_socket(struct net_loop *loop, const struct websocke
     return ws;
 }
 
-/* ---- accepted ---- */
+/* ---- server side ---- */
 static void start(void *arg)
 {
     struct websocket *ws = arg;
@@ -286,7 +291,8 @@ struct websocket *websocket_accept(struct http_server *server, struct http_conne
     ws->state = WS_OPEN;
     make_accept(http_head_value(&hc->request->head, "sec-websocket-key"), ws->accept);
     ws->server = server;
-    http_server_socket_added(server, &ws->server_node);          /* first: a closing server must not see a count of 0 */
+    /* Register the socket before releasing the HTTP connection, so that a closing server never sees a count of 0. */
+    http_server_socket_added(server, &ws->server_node);
     ws->connection = http_connection_release(hc, &socket_events, ws, &ws->early);
     set_up(ws->connection);
     snprintf(ws->peer, sizeof ws->peer, "%s", ws->connection->peer);
@@ -305,7 +311,7 @@ void websocket_close_by_server(struct list *server_node)
     websocket_close(container_of(server_node, struct websocket, server_node), 1001, "going away");
 }
 
-/* ---- dialled ---- */
+/* ---- client side ---- */
 static void append_request(struct websocket *ws, const struct url *url, const struct http_header *headers, size_t headers_count)
 {
     uint64_t random[2] = { rng_next(&ws->loop->rng), rng_next(&ws->loop->rng) };
@@ -326,7 +332,8 @@ int websocket_connect(struct websocket **out, struct net_loop *loop, const char 
     struct url url;
     int rc = url_parse(&url, url_text, URL_WEBSOCKET, NULL);
     if (rc != 0) return rc;
-    if (loop->is_stopping) return ERR_CLOSED;    /* who redials in on_close would keep the loop alive for ever */
+    /* Otherwise, an owner that reconnects in on_close would keep the loop alive forever. */
+    if (loop->is_stopping) return ERR_CLOSED;
     struct websocket *ws = new_socket(loop, handler, true);
     ws->is_started = true;
     append_request(ws, &url, headers, headers_count);
@@ -338,8 +345,9 @@ int websocket_connect(struct websocket **out, struct net_loop *loop, const char 
     return 0;
 }
 
-/* ---- use ---- */
-/* What fills the kernel's buffer waits here: as long as the peer acknowledges anything, the buffer's content changes. */
+/* ---- operations on an open socket ---- */
+/* True if output is queued and the peer has acknowledged nothing within the stall timeout. Progress is detected as a
+ * change in the kernel's count of unacknowledged bytes. */
 static bool is_stalled(struct websocket *ws)
 {
     if (ws->patience_ms == 0 || connection_unsent_bytes(ws->connection) == 0) {

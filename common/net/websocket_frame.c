@@ -1,6 +1,7 @@
+/* Encodes and decodes WebSocket frames (RFC 6455). */
 #include "common/net/websocket_frame.h"
 
-#define MESSAGE_KEEP_BYTES 4096u                 /* larger buffers are freed after their message */
+#define MESSAGE_KEEP_BYTES 4096u /* Larger buffers are freed after the message is delivered. */
 
 static bool breach(struct websocket_decoder *d, unsigned code, const char *text)
 {
@@ -14,7 +15,7 @@ static bool is_control(enum websocket_opcode opcode)
     return opcode >= WEBSOCKET_CLOSE;
 }
 
-/* How long this header is, as far as its first two bytes tell. */
+/* Returns the full header length, or 2 until the first two bytes have arrived. */
 static size_t header_length(const struct websocket_decoder *d)
 {
     if (d->header_length < 2) return 2;
@@ -22,7 +23,7 @@ static size_t header_length(const struct websocket_decoder *d)
     return 2 + (length == 126 ? 2u : length == 127 ? 8u : 0u) + ((d->header[1] & 0x80) != 0 ? 4u : 0u);
 }
 
-/* Checked with two bytes in hand, before the length is even read. */
+/* Validates the first two header bytes, before the extended length is read. */
 static bool check_first_bytes(struct websocket_decoder *d)
 {
     unsigned opcode = d->header[0] & 0x0f;
@@ -35,9 +36,9 @@ static bool check_first_bytes(struct websocket_decoder *d)
         if ((d->header[1] & 0x7f) > WEBSOCKET_CONTROL_BYTES_MAX) return breach(d, 1002, "control frame over 125 bytes");
         return true;
     }
-    if (opcode == WEBSOCKET_CONTINUATION && !d->is_fragmented) return breach(d, 1002, "continuation of nothing");
-    if (opcode != WEBSOCKET_CONTINUATION && d->is_fragmented) return breach(d, 1002, "new message inside a message");
-    if (opcode == WEBSOCKET_BINARY) return breach(d, 1003, "only text is understood");
+    if (opcode == WEBSOCKET_CONTINUATION && !d->is_fragmented) return breach(d, 1002, "unexpected continuation frame");
+    if (opcode != WEBSOCKET_CONTINUATION && d->is_fragmented) return breach(d, 1002, "expected a continuation frame");
+    if (opcode == WEBSOCKET_BINARY) return breach(d, 1003, "only text messages are supported");
     return true;
 }
 
@@ -123,7 +124,7 @@ static void drop_taken_message(struct websocket_decoder *d)
     if (d->message.capacity > MESSAGE_KEEP_BYTES) bytes_buffer_free(&d->message);
 }
 
-/* Fills the header as far as the bytes go; false on a breach. */
+/* Consumes the available header bytes. Returns false on a protocol error. */
 static bool take_header(struct websocket_decoder *d, struct bytes *data)
 {
     while (!d->has_header && data->length > 0) {

@@ -1,5 +1,5 @@
-/* Pure: frames of RFC 6455. The decoder takes bytes as they come and gives whole messages and control frames; a message may
- * grow only as far as its bound, which is checked before anything is stored. Private to common/net. */
+/* Encoder and incremental decoder for WebSocket frames (RFC 6455). The decoder returns complete messages and control
+ * frames, and checks the size limit before it stores a payload. Does no I/O. Private to common/net. */
 #pragma once
 
 #include <stdbool.h>
@@ -19,24 +19,26 @@ enum websocket_opcode {
 };
 
 enum websocket_found {
-    WEBSOCKET_FOUND_NOTHING,             /* needs more bytes */
-    WEBSOCKET_FOUND_MESSAGE,             /* decoder->message, valid until the next call */
-    WEBSOCKET_FOUND_PING,                /* decoder->control */
+    WEBSOCKET_FOUND_NOTHING, /* More data is needed. */
+    WEBSOCKET_FOUND_MESSAGE, /* The message is in decoder->message until the next call. */
+    WEBSOCKET_FOUND_PING, /* The payload is in decoder->control. */
     WEBSOCKET_FOUND_PONG,
-    WEBSOCKET_FOUND_CLOSE,               /* decoder->close_code (1005 if none), reason in decoder->control from byte 2 */
-    WEBSOCKET_FOUND_BREACH,              /* decoder->close_code and breach say why; the connection must end */
+    /* The code is in decoder->close_code (1005 if absent). The reason starts at byte 2 of decoder->control. */
+    WEBSOCKET_FOUND_CLOSE,
+    /* A protocol error, described by decoder->close_code and decoder->error. The connection must be closed. */
+    WEBSOCKET_FOUND_BREACH,
 };
 
-struct websocket_decoder {               /* zeroed but for the first two */
-    bool expects_mask;                   /* true on the server */
+struct websocket_decoder { /* Initialize the first two fields and zero the rest. */
+    bool expects_mask; /* True on the server side. */
     size_t message_bytes_max;
     uint8_t header[14];
-    size_t header_length;                /* of which this much has come */
+    size_t header_length; /* Header bytes received so far. */
     bool has_header;
     bool is_final;
     enum websocket_opcode opcode;
-    bool is_fragmented;                  /* a message has begun and is not final */
-    bool is_message_taken;               /* message was given out */
+    bool is_fragmented; /* A fragmented message is in progress. */
+    bool is_message_taken; /* `message` was returned to the caller and can be cleared. */
     uint64_t payload_left;
     uint8_t mask[4];
     size_t mask_at;
@@ -47,10 +49,11 @@ struct websocket_decoder {               /* zeroed but for the first two */
     const char *breach;
 };
 
-/* Consumes from the front of *data until something is found or nothing is left. Not to be called again after a breach. */
+/* Consumes *data until a message or control frame is complete, or the data runs out. Must not be called again after a
+ * protocol error. */
 enum websocket_found websocket_decode(struct websocket_decoder *decoder, struct bytes *data);
 void websocket_decoder_free(struct websocket_decoder *decoder);
-/* Appends one final frame; mask NULL: unmasked (server). */
+/* Appends one unfragmented frame. Servers pass a NULL mask. */
 void websocket_encode(struct bytes_buffer *out, enum websocket_opcode opcode, struct text payload, const uint8_t mask[4]);
-/* The payload of a Close frame; the reason is cut to fit. Returns its length. */
+/* Builds the payload of a Close frame and returns its length. The reason is truncated to fit. */
 size_t websocket_encode_close(char out[WEBSOCKET_CONTROL_BYTES_MAX], unsigned code, const char *reason);

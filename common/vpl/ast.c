@@ -1,9 +1,10 @@
+/* The operator table, and comparison and traversal of expressions. */
 #include "common/vpl/ast.h"
 
 
 /* ---- operators ------------------------------------------------------------------------------------------------------ */
 static const struct operator_info operators[] = {
-#define X(id, name, args, is_built, signature) { id, name, args, is_built, signature },
+#define X(id, name, args, is_supported, hint) { id, name, args, is_supported, (is_supported) ? "usage: " hint : hint },
 #include "common/vpl/operator_names.def"
 #undef X
 };
@@ -20,7 +21,7 @@ const struct operator_info *operator_info_at(unsigned index)
     return index < ARRAY_COUNT(operators) ? &operators[index] : NULL;
 }
 
-/* ---- expressions as trees: are two the same, and what do they hold -------------------------------------------------- */
+/* ---- Expression equality ---- */
 static bool are_equal(const struct expr_list *a, const struct expr_list *b)
 {
     bool is_equal = a->count == b->count;
@@ -58,12 +59,12 @@ bool expr_equal(const struct expr *a, const struct expr *b)
         for (uint32_t i = 0; i < a->links.count; i++)
             if (a->links.items[i].opcode != b->links.items[i].opcode) return false;
         return true;
-    case EXPR_MAP: return false;                            /* no key is written like that */
+    case EXPR_MAP: return false; /* Map literals are not used as keys, so they are never compared. */
     default: return true;
     }
 }
 
-/* ---- all that is in them -------------------------------------------------------------------------------------------- */
+/* ---- Traversal ---- */
 
 void expr_visit(struct expr *expr, bool (*visit)(void *self, struct expr *expr), void *self)
 {

@@ -1,21 +1,24 @@
-/* The syntax tree. Chains of operators and of members are flat lists, so depth is bounded by brackets alone and every pass may
- * recurse. Everything lives in the front's arena; texts borrow from tokens. What stands under "resolved" is filled by the checker. */
+/* The abstract syntax tree (AST) of a VPL program.
+ *
+ * Chains of binary operators and field accesses are flat lists. The depth of the tree is therefore bounded by the
+ * nesting limit, and every pass may recurse. All nodes live in front.arena, and their strings are borrowed from the
+ * tokens. */
 #pragma once
 
 #include "common/vpl/report.h"
 
-/* ---- operators: spelling, arguments, and whether they are built ----------------------------------------------------- */
+/* ---- Stream operators ---- */
 
-enum op_args {                /* how the parser reads what stands between the parentheses */
-    OP_ARGS_EXPRS,            /* [NAME ":"] expr, ... */
-    OP_ARGS_ITEMS,            /* NAME [":" expr], ... */
-    OP_ARGS_STEP,             /* X where p */
-    OP_ARGS_TABLE,            /* X, NAME [":" expr], ... */
-    OP_ARGS_SKIP              /* balanced, not looked into */
+enum op_args { /* How the parser reads the argument list of an operator. */
+    OP_ARGS_EXPRS, /* Positional or named expressions: [NAME ":"] expr, ... */
+    OP_ARGS_ITEMS, /* Field definitions: NAME [":" expr], ... */
+    OP_ARGS_STEP, /* A sequence step: X where condition */
+    OP_ARGS_TABLE, /* A table and its keys: X, NAME [":" expr], ... */
+    OP_ARGS_SKIP /* The arguments are skipped. Only the brackets must balance. */
 };
 
 enum op_id {
-#define X(id, name, args, is_built, signature) id,
+#define X(id, name, args, is_supported, signature) id,
 #include "common/vpl/operator_names.def"
 #undef X
     OP_ID_COUNT
@@ -29,36 +32,37 @@ struct operator_info {
     const char *signature;
 };
 
-const struct operator_info *operator_info_find(struct text name);     /* NULL: unknown */
-const struct operator_info *operator_info_at(unsigned index);         /* NULL behind the last one */
+const struct operator_info *operator_info_find(struct text name); /* Returns NULL for an unknown operator. */
+const struct operator_info *operator_info_at(unsigned index); /* Returns NULL if `index` is out of range. */
 
 /* ---- expressions ---------------------------------------------------------------------------------------------------- */
 
 enum expr_kind {
-    EXPR_ERROR,               /* already reported: checks stay silent about it */
+    EXPR_ERROR, /* An invalid expression whose error was already reported. */
     EXPR_LITERAL,
     EXPR_NAME,
     EXPR_CALL,
-    EXPR_CHAIN,               /* operands joined by binary operators of one level; comparisons have exactly two */
-    EXPR_UNARY,               /* not, -, ~ */
+    EXPR_CHAIN, /* Operands joined by binary operators of equal precedence. A comparison has exactly two. */
+    EXPR_UNARY, /* The prefix operators `not`, `-` and `~`. */
     EXPR_IS_NULL,
-    EXPR_ACCESS,              /* operand and its suffixes */
+    EXPR_ACCESS, /* An operand followed by field accesses, indexes or slices. */
     EXPR_ARRAY,
     EXPR_MAP,
     EXPR_IF,
     EXPR_RANGE
 };
 
-enum resolved {               /* what a bare name is (3.3) */
+enum resolved { /* The result of resolving an unqualified name. */
     RESOLVED_FIELD,
     RESOLVED_LOCAL,
     RESOLVED_GLOBAL,
     RESOLVED_EVENT_TYPE,
     RESOLVED_TIMESTAMP,
-    RESOLVED_ITEM,            /* in prev(name): what item `index` of the same list gave */
-    RESOLVED_PART,            /* an event that the sequence has taken before; `is_field` too: if the current event has no such field */
-    RESOLVED_LOOKED_UP,       /* a table of .lookup: its event that was found */
-    RESOLVED_QUALIFIER        /* first name of an access: the source, an alias or the root type; its first member is the field */
+    RESOLVED_ITEM, /* The argument of prev(name) refers to item `index` of the same select or emit list. */
+    RESOLVED_PART, /* An event matched by an earlier sequence step. See also expr.is_field. */
+    RESOLVED_LOOKED_UP, /* The table row found by .lookup. */
+    /* The `X` in `X.field`, where X is the source, an alias or the root type of the current event. */
+    RESOLVED_QUALIFIER
 };
 
 struct expr_list {
@@ -75,12 +79,12 @@ enum suffix_kind { SUFFIX_MEMBER, SUFFIX_INDEX, SUFFIX_SLICE };
 
 struct suffix {
     enum suffix_kind kind;
-    struct name name;         /* member */
-    struct expr *from;        /* index; slice: NULL if left out */
-    struct expr *to;          /* slice: NULL if left out */
+    struct name name; /* The field name, for SUFFIX_MEMBER. */
+    struct expr *from; /* The index, or the start of the slice (NULL if omitted). */
+    struct expr *to; /* The end of the slice, or NULL if omitted. */
 };
 
-struct chain_link {           /* behind operand i stands operator i */
+struct chain_link { /* A binary operator in a chain. Link i is between operands i and i + 1. */
     enum opcode opcode;
     struct position at;
 };
@@ -93,28 +97,35 @@ struct map_entry_expr {
 struct expr {
     enum expr_kind kind;
     struct position at;
-    uint32_t from, to;        /* where it stands in the source, if it is an operand of `and`, an atom, an access, or all there is; else 0 */
-    enum opcode opcode;       /* unary: OP_NOT OP_NEGATE OP_BIT_NOT; is null: OP_IS_NULL OP_IS_NOT_NULL */
-    bool is_inclusive;        /* range */
-    struct expr_list operands;                /* call, chain, unary, is null, access: 1, array, if: condition then else, range: 2 */
+    /* Byte range in the source. Set only for atoms, accesses, operands of `and` and complete expressions, otherwise
+     * 0. */
+    uint32_t from, to;
+    enum opcode opcode; /* The operator of an EXPR_UNARY or EXPR_IS_NULL. */
+    bool is_inclusive; /* True if an EXPR_RANGE includes its upper bound. */
+    /* Subexpressions in source order. For EXPR_IF, these are the condition and the two branches. */
+    struct expr_list operands;
     union {
         struct constant literal;
-        struct text name;                         /* name, call */
-        LIST_OF(struct chain_link) links;         /* chain: one less than operands */
-        LIST_OF(struct suffix) suffixes;          /* access */
-        LIST_OF(struct map_entry_expr) entries;   /* map */
+        struct text name; /* For EXPR_NAME and EXPR_CALL. */
+        LIST_OF(struct chain_link) links; /* For EXPR_CHAIN. There is one link fewer than there are operands. */
+        LIST_OF(struct suffix) suffixes; /* For EXPR_ACCESS. */
+        LIST_OF(struct map_entry_expr) entries; /* For EXPR_MAP. */
     };
-    /* resolved */
-    enum resolved resolved;   /* name */
-    uint32_t index;           /* local slot, global, item, function (call) */
-    uint32_t builtin;         /* call: enum builtin, BUILTIN_COUNT if it is a function of the program */
-    bool is_field;            /* part */
-    bool is_loop;             /* field: it is a loop of a match */
-    bool is_given;            /* call of an aggregate, whose enum `index` is, or of prev: emit replaces `index` by the number of what OP_GIVEN reads */
+    /* The checker sets the remaining fields. */
+    enum resolved resolved; /* For EXPR_NAME. */
+    uint32_t index; /* Index of the local slot, global, list item or called function. */
+    uint32_t builtin; /* The called built-in (enum builtin), or BUILTIN_COUNT for a user-defined function. */
+    bool is_field; /* For RESOLVED_PART, true if a field of the current event with the same name takes precedence. */
+    bool is_loop; /* For RESOLVED_FIELD, true if the name refers to a repeated step of a match. */
+    /* True for a call of an aggregate or prev(), whose result the operator supplies. The checker stores the enum
+     * aggregate in `index`. The emitter replaces it with the operand of OP_GIVEN. */
+    bool is_given;
 };
 
-bool expr_equal(const struct expr *a, const struct expr *b);                   /* the same words, wherever they stand */
-/* The expression and all inside it, the outer ones first; `visit` says whether to look inside. NULL: there is none. */
+/* Compares two expressions structurally, ignoring positions. */
+bool expr_equal(const struct expr *a, const struct expr *b);
+/* Visits `expr` and its subexpressions in pre-order. The children of a node are skipped if `visit` returns false.
+ * `expr` may be NULL. */
 void expr_visit(struct expr *expr, bool (*visit)(void *self, struct expr *expr), void *self);
 
 /* ---- types ---------------------------------------------------------------------------------------------------------- */
@@ -129,7 +140,7 @@ struct texpr {
 /* ---- statements ----------------------------------------------------------------------------------------------------- */
 
 enum stmt_kind {
-    STMT_LET,                 /* let, const, var */
+    STMT_LET, /* A `let`, `const` or `var` declaration. */
     STMT_ASSIGN,
     STMT_IF,
     STMT_WHILE,
@@ -146,16 +157,16 @@ struct block {
     uint32_t count;
 };
 
-struct branch {               /* if, elif: condition; else: NULL */
+struct branch { /* One branch of an `if` statement. The condition is NULL for `else`. */
     struct expr *condition;
     struct block block;
 };
 
-struct arg {                  /* of operators, .from, connectors: [NAME ":"] expr */
-    struct name name;         /* empty: positional */
-    struct expr *value;       /* NULL: name alone (items) */
-    /* resolved */
-    bool is_key;              /* of .aggregate: the partition key */
+struct arg { /* An argument of an operator, source or connector: [NAME ":"] expr */
+    struct name name; /* Empty for a positional argument. */
+    struct expr *value;
+    /* The checker sets the remaining fields. */
+    bool is_key; /* True if this .aggregate item is the partition key. */
 };
 
 struct arg_list {
@@ -166,16 +177,16 @@ struct arg_list {
 struct stmt {
     enum stmt_kind kind;
     struct position at;
-    struct name name;         /* let, assign, for; emit: the event's type */
-    struct arg_list items;    /* emit */
-    struct texpr *type;       /* let: NULL if left out */
-    bool is_var;              /* let */
-    struct expr *expr;        /* let, assign, while, for, return (NULL: none), expr */
-    LIST_OF(struct branch) branches;          /* if */
-    struct block block;       /* while, for */
-    /* resolved */
-    uint32_t slot;            /* let, assign, for: the variable; while: loop slots */
-    uint32_t loop_slot;       /* for, while */
+    struct name name; /* The variable of a let, assignment or for statement, or the event type of an emit. */
+    struct arg_list items;
+    struct texpr *type; /* The declared type of a STMT_LET, or NULL if omitted. */
+    bool is_var;
+    struct expr *expr; /* The value, loop condition or iterated collection. NULL for a bare `return`. */
+    LIST_OF(struct branch) branches;
+    struct block block;
+    /* The checker sets the remaining fields. */
+    uint32_t slot; /* Local slot of the variable that is declared or assigned. */
+    uint32_t loop_slot; /* First of the three local slots that hold the state of a loop. */
 };
 
 /* ---- declarations --------------------------------------------------------------------------------------------------- */
@@ -184,7 +195,7 @@ struct connector_decl {
     struct name name;
     struct name kind;
     struct arg_list params;
-    bool is_broken;           /* did not parse to its end: declared, but not looked into */
+    bool is_broken; /* Set after a syntax error. The name is declared, but the rest is not checked. */
 };
 
 struct field_decl {
@@ -194,134 +205,143 @@ struct field_decl {
 
 struct event_decl {
     struct name name;
-    struct name parent;       /* empty: none */
+    struct name parent; /* Empty if there is no `extends` clause. */
     LIST_OF(struct field_decl) fields;
     bool is_broken;
 };
 
 struct type_decl {
     struct name name;
-    struct texpr *type;       /* NULL if broken */
+    struct texpr *type; /* NULL after a syntax error. */
 };
 
 struct fn_decl {
     struct name name;
-    LIST_OF(struct field_decl) params;        /* type NULL if left out */
+    LIST_OF(struct field_decl) params; /* A parameter's type is NULL if omitted. */
     struct texpr *result;
     struct block block;
     bool is_broken;
     bool has_emit;
-    /* resolved */
+    /* The checker sets the remaining fields. */
     uint32_t index;
     uint32_t locals_count;
-    const char *reads;        /* what it reads from the event, for E041; NULL: nothing */
-    const struct name *other_share;           /* what it emits by the name that replicas share events out by; NULL: nothing, or that field */
-    uint32_t other_share_param;               /* ... is this parameter, and so may be that field after all; or PROGRAM_NONE */
-    LIST_OF(struct fn_decl *) calls;          /* each function once */
-    const struct fn_decl *last_caller;        /* in whose calls this function was put last */
+    /* Name of an event field or built-in that makes the function depend on the current event (see E041), or NULL. */
+    const char *reads;
+    /* An emitted field that has the name of the pipeline's partition key but may have a different value, or NULL. */
+    const struct name *other_share;
+    /* Index of the parameter that supplies the value of key_override, or PROGRAM_NONE. The override is harmless if the
+     * caller passes the partition key. */
+    uint32_t other_share_param;
+    LIST_OF(struct fn_decl *) calls; /* The functions that this function calls, without duplicates. */
+    /* The last function that added this one to its `calls`. Used to avoid duplicates. */
+    const struct fn_decl *last_caller;
 };
 
-struct global_decl {          /* let, const, var; also the assignment of a global */
+struct global_decl { /* A top-level `let`, `const` or `var` declaration, or an assignment to a global. */
     struct name name;
     struct texpr *type;
-    struct expr *value;       /* NULL if broken */
+    struct expr *value; /* NULL after a syntax error. */
     bool is_var;
     bool is_assignment;
-    /* resolved */
-    uint32_t index;           /* of the global */
+    /* The checker sets the remaining fields. */
+    uint32_t index; /* Index into program.globals. */
 };
 
 enum source_kind { SOURCE_STEP, SOURCE_FROM, SOURCE_MERGE, SOURCE_JOIN, SOURCE_SEQUENCE, SOURCE_TIMER };
 
-struct step {                 /* [all] X where p as a; also a branch of merge and a side of join */
+struct step { /* A sequence step, merge branch or join side: [all] X where condition as alias */
     struct name source;
-    struct name alias;        /* empty: none */
-    struct expr *where;       /* NULL: none */
+    struct name alias; /* Empty if there is no alias. */
+    struct expr *where; /* NULL if there is no condition. */
     enum program_loop loop;
-    bool is_negated;          /* -> not X */
-    struct expr *within;      /* in sequence(...): since the step before; NULL: no limit */
-    bool is_table;            /* of .lookup */
-    /* resolved */
-    uint32_t stream;          /* index, or PROGRAM_NONE: an event type */
+    bool is_negated; /* True for `-> not X`. */
+    struct expr *within; /* In sequence(...), the time limit since the previous step, or NULL. */
+    bool is_table; /* True if the step names the table of a .lookup. */
+    /* The checker sets the remaining fields. */
+    uint32_t stream; /* Index of the source stream, or PROGRAM_NONE if the source is an event type. */
 };
 
-/* ---- patterns: what a named one, a chain of `->` and sequence(...) have in common ------------------------------------- */
+/* ---- Patterns and sequences ---- */
 
 enum pattern_kind { PATTERN_SEQ, PATTERN_AND, PATTERN_OR };
 
 struct pattern {
     enum pattern_kind kind;
     struct position at;
-    LIST_OF(struct step) steps;               /* SEQ: negated ones too */
-    LIST_OF(struct pattern *) operands;       /* AND, OR */
+    LIST_OF(struct step) steps; /* For PATTERN_SEQ. Includes negated steps. */
+    LIST_OF(struct pattern *) operands; /* For PATTERN_AND and PATTERN_OR. */
 };
 
 struct match_step {
-    struct step step;         /* its alias is also the name that it has without one */
-    int64_t within;           /* ms since the first event; 0: no limit */
-    int64_t since_previous;   /* the same since the step before */
+    struct step step; /* A step without an alias gets its source name as the alias, if that name is unique. */
+    int64_t within; /* Time limit since the first event in ms, or 0 for no limit. */
+    int64_t since_previous; /* Time limit since the previous step in ms, or 0 for no limit. */
 };
 
 struct match_negation {
     struct step step;
-    uint32_t active;          /* a bit for each step that may have been the last one so far */
+    uint32_t active; /* Bit i is set if the negation applies while step i is the last matched step. */
 };
 
-/* One way to match: its steps in order; those of an AND in groups that need not be in order among each other. */
+/* One alternative of a sequence. Each operand of AND forms a group of steps. Steps match in order within a group, and
+ * groups match in any order. */
 struct match {
     LIST_OF(struct match_step) steps;
     LIST_OF(struct match_negation) negations;
-    LIST_OF(uint32_t) groups; /* the first step of each */
-    const struct name *absence;               /* it waits whether something comes; NULL: no */
+    LIST_OF(uint32_t) groups; /* Index of the first step of each group. */
+    /* The trailing negation if the sequence detects the absence of an event, otherwise NULL. */
+    const struct name *absence;
 };
 
-struct match_list {           /* alternatives */
+struct match_list { /* The alternatives of a pattern. */
     struct match **items;
     uint32_t count;
 };
 
 enum op_kind {
-    OP_KIND_ARROW,            /* -> step */
-    OP_KIND_CALL              /* .name(...) */
+    OP_KIND_ARROW, /* Written as `-> step`. */
+    OP_KIND_CALL /* Written as `.name(...)`. */
 };
 
-struct topic_piece {          /* literal, or an expression if not NULL */
+struct topic_piece { /* A segment of a topic template. `literal` is used if `expr` is NULL. */
     struct text literal;
     struct expr *expr;
 };
 
-struct sink {                 /* what .to publishes */
+struct sink { /* The checked arguments of .to. */
     uint32_t connector;       /* index into ast.uses */
     LIST_OF(struct topic_piece) pieces;
-    struct expr *payload;     /* NULL: publish the event */
+    struct expr *payload; /* NULL if the whole event is published. */
     uint8_t qos;
     bool is_retained;
 };
 
 struct op {
     enum op_kind kind;
-    struct name name;         /* call; arrow: its position */
+    struct name name; /* The operator name. For `->`, only the position is set. */
     struct program_span span;
-    struct name as;           /* call */
+    struct name as; /* The event type in `.emit as Type(...)`. */
     struct arg_list args;
-    bool has_all;             /* select, emit: of `*`, all fields of the event, then args */
-    struct step step;         /* arrow, .not; lookup: its table */
-    const struct operator_info *info;         /* NULL: unknown */
-    /* resolved */
-    bool is_of_match;         /* it says something about the sequence or join at the start of the chain, and is no operator of its own */
-    struct sink sink;         /* to */
-    enum program_log_level level;             /* log */
-    struct program_window window;             /* window: without code */
-    int64_t number;           /* limit, first: events; debounce, throttle: ms; changed: `every` in ms, 0: none */
-    const struct expr *by;    /* changed, NULL: none */
-    struct expr *group;       /* aggregate: of the partition_by behind the window; NULL: none */
-    bool has_partition;       /* aggregate: the key is the first item, `_partition` */
-    struct expr *message;     /* log, NULL: none */
+    bool has_all; /* True if a select or emit copies all input fields (`*`) before adding `args`. */
+    struct step step; /* The step of `->` or .not, or the table of .lookup. */
+    const struct operator_info *info; /* NULL for an unknown operator. */
+    /* The checker sets the remaining fields. */
+    bool is_of_match; /* True if this only configures the stream's sequence or join and generates no operator. */
+    struct sink sink;
+    enum program_log_level level;
+    struct program_window window; /* The settings of .window. The emitter adds the bytecode. */
+    /* The event count of .limit and .first, or the interval in ms of .debounce, .throttle and .changed (`every`, 0 if
+     * omitted). */
+    int64_t number;
+    const struct expr *by; /* The deadband of .changed, or NULL. */
+    struct expr *group; /* For .aggregate, the key of a .partition_by placed after the window, or NULL. */
+    bool has_partition; /* True if .aggregate adds the partition key as a first field named `_partition`. */
+    struct expr *message; /* The message of .log, or NULL. */
     struct expr *data;
 };
 
-struct join_key {             /* a field of a side that has to equal fields of the others */
-    uint32_t number;          /* fields of one number are equal */
+struct join_key { /* A field of one join side that must equal fields of the other sides. */
+    uint32_t number; /* Fields with the same number must be equal. */
     uint32_t side;            /* index into branches */
     const struct expr *field;
 };
@@ -331,38 +351,38 @@ struct stream_decl {
     enum source_kind source;
     struct position source_at;
     struct program_span source_span;
-    struct step step;         /* step, from */
-    struct arg_list args;     /* from, timer */
-    LIST_OF(struct step) branches;            /* merge, join, sequence */
+    struct step step; /* For SOURCE_STEP and SOURCE_FROM. */
+    struct arg_list args;
+    LIST_OF(struct step) branches; /* The arguments of merge(), join() or sequence(). */
     LIST_OF(struct op) ops;
     uint64_t fingerprint;     /* see fingerprint.h */
     bool is_broken;
-    /* resolved */
-    struct match_list matches;                /* none: the stream is no sequence */
-    struct expr *match_key;   /* NULL: none */
-    LIST_OF(struct step *) steps;             /* all that name a source */
+    /* The checker sets the remaining fields. */
+    struct match_list matches; /* Empty unless the stream is a sequence. */
+    struct expr *match_key; /* The partition key of the sequence, or NULL. */
+    LIST_OF(struct step *) steps; /* Every reference that the stream makes to another stream or an event type. */
     struct {
         int64_t length_ms;
-        LIST_OF(struct join_key) keys;        /* in order of their numbers */
-        uint32_t keys_count;                  /* numbers */
-        struct expr_list rest;                /* what else .on demands */
+        LIST_OF(struct join_key) keys; /* Sorted by join_key.number. */
+        uint32_t keys_count; /* Number of distinct values of join_key.number. */
+        struct expr_list rest; /* The conditions of .on that are not key equalities. */
     } join;
-    struct program_from from; /* from; connector is an index into ast.uses */
-    struct expr *time;        /* from; or NULL */
-    int64_t timer_ms;         /* timer */
-    uint32_t visit;           /* of the order of checking: 0 new, 1 being checked, 2 done */
+    struct program_from from; /* For SOURCE_FROM. from.connector is an index into ast.uses. */
+    struct expr *time; /* The `time:` expression of .from, or NULL. */
+    int64_t timer_ms; /* The interval of timer(). */
+    uint32_t visit; /* Depth-first search state: VISIT_NEW, VISIT_OPEN or VISIT_DONE. */
 };
 
 struct pattern_decl {
     struct name name;
-    struct pattern *root;     /* NULL if broken */
-    struct expr *within;      /* NULL: none */
-    struct expr *key;         /* NULL: none */
-    /* resolved */
+    struct pattern *root; /* NULL after a syntax error. */
+    struct expr *within; /* NULL if there is no `within` clause. */
+    struct expr *key; /* NULL if there is no `partition by` clause. */
+    /* The checker sets the remaining fields. */
     struct match_list matches;
 };
 
-struct connector_use {        /* a connector that some .from or .to names */
+struct connector_use { /* A connector that is used by a .from or .to. */
     struct text name;
     struct text kind;
     LIST_OF(struct program_param) params;
@@ -370,7 +390,7 @@ struct connector_use {        /* a connector that some .from or .to names */
     bool has_loss_warning;    /* W036 is reported once per connector. */
 };
 
-struct named_arg {            /* of a call; see check_named_arguments */
+struct named_arg { /* A named argument in a function call. See check_named_arguments(). */
     const struct expr *call;
     uint32_t place;
     struct name name;
@@ -380,12 +400,12 @@ struct ast {
     LIST_OF(struct event_decl *) events;
     LIST_OF(struct type_decl *) types;
     LIST_OF(struct fn_decl *) functions;
-    LIST_OF(struct global_decl *) globals;    /* assignments too, in source order */
+    LIST_OF(struct global_decl *) globals; /* Declarations and assignments, in source order. */
     LIST_OF(struct stream_decl *) streams;
     LIST_OF(struct pattern_decl *) patterns;
     LIST_OF(struct named_arg) named_args;
     uint32_t statements_count;
-    /* resolved */
-    LIST_OF(struct connector_use) uses;       /* in order of first use */
-    uint32_t globals_count;                   /* assignments not counted */
+    /* The checker sets the remaining fields. */
+    LIST_OF(struct connector_use) uses; /* Connectors in order of first use. */
+    uint32_t globals_count; /* Number of declared globals, excluding assignments. */
 };

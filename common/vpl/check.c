@@ -1,9 +1,9 @@
-/* What is declared: names, and event types with their fields. Then everything that uses them. */
+/* The entry point of the checker, with the static type rules, symbol tables and event declarations. */
 #include "common/vpl/check.h"
 
 #include "common/base/mem.h"
 
-/* ==== kinds ========================================================================================================= */
+/* ==== Static types ==== */
 
 const char *kind_name(enum vpl_kind kind)
 {
@@ -36,7 +36,7 @@ enum vpl_kind kind_of_builtin(enum builtin builtin)
     return kinds[builtin];
 }
 
-/* Everything of 3.5 but numbers: the left kind decides which right kind gives what. */
+/* The valid arithmetic operations in which at least one operand is not a number. */
 static const struct {
     enum opcode opcode;
     enum vpl_kind left;
@@ -77,9 +77,9 @@ enum vpl_kind kind_join(enum vpl_kind a, enum vpl_kind b)
     return a == b ? a : KIND_UNKNOWN;
 }
 
-/* ==== names, and event types with their fields ====================================================================== */
+/* ==== Declarations ==== */
 
-/* ---- names: tables of everything that is declared; what is declared twice ------------------------------------------- */
+/* ---- Symbol tables ---- */
 bool check_text_in(const struct text_list *list, struct text text)
 {
     for (uint32_t i = 0; i < list->count; i++)
@@ -108,10 +108,11 @@ void check_suggest_keys(struct suggest *suggest, const struct map *map)
 static void limit(struct checker *c, struct name name, const char *what, uint32_t count, uint32_t count_max)
 {
     if (count != count_max) return;
-    report(c->front, E094, name.at, front_format(c->front, "at most %u", count_max), "program exceeds limit: %s", what);
+    report(c->front, E094, name.at, front_format(c->front, "the limit is %u", count_max), "too many %s in this program", what);
 }
 
-/* Every declaration begins with its name, so `name` points at it and at the declaration. The first one stays in the table. */
+/* Adds a declaration to a symbol table, or reports a duplicate and keeps the first one. `name` is the first field of
+ * every declaration struct, so it also points to the declaration. */
 static bool declare(struct checker *c, struct map *map, struct name *name, enum code code, const char *what)
 {
     struct name *first = map_get(map, name->text);
@@ -119,7 +120,7 @@ static bool declare(struct checker *c, struct map *map, struct name *name, enum 
         map_put(map, name->text, name);
         return true;
     }
-    report(c->front, code, name->at, NULL, "%s `%.*s` is already declared in %s", what, TEXT_ARGS(name->text), front_line(c->front, first->at, name->at));
+    report(c->front, code, name->at, NULL, "%s `%.*s` is already declared on %s", what, TEXT_ARGS(name->text), front_line(c->front, first->at, name->at));
     return false;
 }
 
@@ -130,7 +131,7 @@ static void declare_streams(struct checker *c)
         limit(c, stream->name, "streams", i, LIMIT_VPL_STREAMS_MAX);
         struct name *pattern = map_get(&c->patterns, stream->name.text);
         if (pattern != NULL)
-            report(c->front, E002, stream->name.at, NULL, "stream `%.*s` is already declared in %s", TEXT_ARGS(stream->name.text),
+            report(c->front, E002, stream->name.at, NULL, "stream `%.*s` has the same name as the pattern on %s", TEXT_ARGS(stream->name.text),
                    front_line(c->front, pattern->at, stream->name.at));
         else if (declare(c, &c->streams, &stream->name, E002, "stream"))
             map_put(&c->stream_indexes, stream->name.text, (void *)(uintptr_t)(i + 1));
@@ -147,7 +148,7 @@ static void declare_globals(struct checker *c)
             continue;
         }
         if (info != NULL) {
-            report(c->front, E008, global->name.at, NULL, "global `%.*s` is already declared in %s", TEXT_ARGS(global->name.text),
+            report(c->front, E008, global->name.at, NULL, "global `%.*s` is already declared on %s", TEXT_ARGS(global->name.text),
                    front_line(c->front, info->decl->name.at, global->name.at));
             continue;
         }
@@ -182,7 +183,7 @@ static void check_declare(struct checker *c)
     declare_globals(c);
 }
 
-/* ---- event types: which fields they have and of which kind ---------------------------------------------------------- */
+/* ---- Event types and their fields ---- */
 #define TYPE_DEPTH_MAX 64u
 
 struct shape *shape_new(struct checker *c, struct text event)
@@ -221,7 +222,7 @@ static enum vpl_kind kind_of_name(struct checker *c, struct text name)
     return KIND_UNKNOWN;
 }
 
-/* timestamp and duration fields are unknown: they arrive as text or number (3.2). */
+/* Fields declared as timestamp or duration get KIND_UNKNOWN, because they arrive as JSON strings or numbers. */
 enum vpl_kind check_kind_of_type(struct checker *c, const struct texpr *type)
 {
     switch (type->kind) {
@@ -234,7 +235,7 @@ enum vpl_kind check_kind_of_type(struct checker *c, const struct texpr *type)
     UNREACHABLE();
 }
 
-/* The chain of parents is walked, not recursed into; a cycle or an unknown parent leaves the fields unknown. */
+/* Collects inherited fields iteratively. Returns NULL if a parent is undeclared or the inheritance has a cycle. */
 struct shape *shape_of_event(struct checker *c, struct text name)
 {
     struct event_decl *event = map_get(&c->events, name);
@@ -265,7 +266,7 @@ static void check_parent(struct checker *c, const struct event_decl *event)
     struct suggest suggest = suggest_start(c->front, event->parent.text);
     check_suggest_keys(&suggest, &c->events);
     if (suggest.nearest.best.length == 0) return;
-    report(c->front, W030, event->parent.at, suggest_hint(c->front, &suggest, NULL), "event type `%.*s` is not declared, `%.*s` is",
+    report(c->front, W030, event->parent.at, suggest_hint(c->front, &suggest, NULL), "event type `%.*s` is not declared, but the similar name `%.*s` is",
            TEXT_ARGS(event->parent.text), TEXT_ARGS(suggest.nearest.best));
 }
 
@@ -279,7 +280,7 @@ static void check_events(struct checker *c)
     }
 }
 
-/* ---- the whole program ---------------------------------------------------------------------------------------------- */
+/* ---- Entry point ---- */
 static void free_maps(struct checker *c)
 {
     struct map *maps[] = { &c->connectors, &c->events, &c->types, &c->functions, &c->globals, &c->streams, &c->patterns,

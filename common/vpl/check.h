@@ -1,5 +1,5 @@
-/* The checker: gives every name a meaning and reports what is known to be wrong before the first event (section 10). It fills the
- * "resolved" parts of the tree; what it accepts without error, emit lowers without asking again. */
+/* The checker resolves names, infers static types and reports semantic errors. It annotates the AST in place. The
+ * emitter relies on these annotations and does no validation of its own. */
 #pragma once
 
 #include "common/base/map.h"
@@ -7,9 +7,9 @@
 
 void check_run(struct front *front, struct ast *ast);
 
-/* ---- between the checker's files ------------------------------------------------------------------------------------ */
+/* ---- Internal to the checker ---- */
 
-/* Static kinds: what the checker knows about a value before the first event. int and float are one kind. Unknown never warns. */
+/* The static type of a value. KIND_NUMBER covers both int and float. KIND_UNKNOWN never causes a diagnostic. */
 enum vpl_kind {
     KIND_UNKNOWN,
     KIND_NULL,
@@ -25,18 +25,19 @@ enum vpl_kind {
 const char *kind_name(enum vpl_kind kind);
 enum vpl_kind kind_of_constant(enum constant_kind kind);
 enum vpl_kind kind_of_builtin(enum builtin builtin);
-/* The kind of `a opcode b`, an arithmetic operator; *is_possible false: it is null whatever the values. */
+/* Returns the result type of the arithmetic operation `a opcode b`. Sets *is_possible to false if the result is always
+ * null. */
 enum vpl_kind kind_of_arithmetic(enum opcode opcode, enum vpl_kind a, enum vpl_kind b, bool *is_possible);
-/* Whether `<` and its like can ever be true. */
+/* True if values of these types can be compared with `<`, `<=`, `>` and `>=`. */
 bool kind_can_order(enum vpl_kind a, enum vpl_kind b);
-/* The kind that both values have; unknown if they differ. */
+/* Returns the common type of two values, or KIND_UNKNOWN if their types differ. */
 enum vpl_kind kind_join(enum vpl_kind a, enum vpl_kind b);
 
-/* The fields an event is known to have: exactly these. Kinds are stored as pointers, see shape_put. */
+/* The complete set of an event's fields, with their types. Use shape_put() and shape_get() for access. */
 struct shape {
-    struct text event;        /* for messages: the declared event, or the stream that built it */
+    struct text event; /* Name of the event type or the producing stream, for diagnostics. */
     struct map fields;
-    struct shape *next;       /* all shapes of a checker, to free them */
+    struct shape *next; /* Links all shapes of a checker so that they can be freed. */
 };
 
 struct text_list {
@@ -48,31 +49,36 @@ struct global_info {
     struct global_decl *decl;
     uint32_t index;
     enum vpl_kind kind;
-    bool is_loaded;           /* its initialiser stands before what is being checked */
+    bool is_loaded; /* True once the checker has passed the global's initializer. */
     bool is_reassigned;
 };
 
-/* An event that belongs to the current one: of a join, a match, or found by .lookup. Its fields are read as name.field. */
+/* A part is an event attached to the current event: a join side, a matched sequence step or a .lookup row. Expressions
+ * read its fields as `name.field`. */
 struct part_list;
 struct part {
     struct text name;
-    struct text source;       /* join: the name of the stream or type means it, too, */
-    const uint64_t *roots;    /* and its root type if no other part has that; NULL: none */
-    const struct shape *shape;                /* of its events; NULL: unknown */
-    bool is_loop;             /* an array of events */
-    bool is_looked_up;        /* the current event is not made of it, but stands beside it */
-    const struct part_list *found;            /* what was looked up for it: that stays behind; NULL: nothing */
+    struct text source; /* Name of the stream or event type. For a join side, this name also refers to the part. */
+    /* Bit set of root types, or NULL. A root type name refers to the part if no other part has that type. */
+    const uint64_t *roots;
+    const struct shape *shape; /* The fields of the part, or NULL if unknown. */
+    bool is_loop; /* True for a repeated step, whose value is an array of events. */
+    bool is_looked_up; /* True for a .lookup row, which is not stored in a field of the current event. */
+    /* The .lookup rows attached to this part upstream, or NULL. They are not accessible through the part. */
+    const struct part_list *found;
 };
 struct part_list {
     struct part *items;
     uint32_t count;
 };
 
-struct stream_info {          /* index as in ast.streams */
-    const struct shape *shape;                /* of what reaches the end; NULL: anything */
-    uint64_t *roots;          /* root types (3.3) as a set of type ids; NULL if the stream builds events */
-    struct part_list parts;   /* those that were looked up: consumers see them, too */
-    uint32_t chain_operators; /* operators on the longest path from a source to the end of this stream */
+struct stream_info { /* Describes the output of a checked stream. Indexed like ast.streams. */
+    const struct shape *shape; /* The fields of the output events, or NULL if unknown. */
+    /* Bit set of the root types, which are the input event types that pass through unchanged. NULL if the stream builds
+     * new events. */
+    uint64_t *roots;
+    struct part_list parts; /* The .lookup rows, which downstream streams can also read. */
+    uint32_t chain_operators; /* Operators on the longest path from a source to the end of this stream. */
 };
 
 struct local {
@@ -84,32 +90,32 @@ struct local {
 
 enum scope_kind { SCOPE_STREAM, SCOPE_FUNCTION, SCOPE_GLOBAL };
 
-/* Where an expression stands: which names it sees. */
+/* The context of an expression, which determines the names that it can use. */
 struct scope {
     enum scope_kind kind;
-    const struct shape *shape;                /* of the current event; NULL: unknown */
-    struct text_list qualifiers;              /* sources and aliases */
-    uint64_t *roots;          /* set of type ids, NULL: none */
+    const struct shape *shape; /* The fields of the current event, or NULL if unknown. */
+    struct text_list qualifiers; /* Source names and aliases that can qualify a field, as in `X.field`. */
+    uint64_t *roots; /* Bit set of root type ids, or NULL. */
     struct part_list parts;
-    LIST_OF(struct local) locals;             /* innermost last */
-    uint32_t slots_count;                     /* given out so far in this function */
+    LIST_OF(struct local) locals; /* Visible local variables, innermost last. */
+    uint32_t slots_count; /* Number of local slots allocated so far in this function. */
     struct fn_decl *function;
-    bool is_step;             /* the condition of a step: names are fields of the event that is offered, before they are parts */
-    bool is_aggregate;        /* inside .aggregate: calls are aggregates */
-    bool has_window;          /* ... of a window */
-    const struct stream_decl *merged;         /* the merge whose sources the qualifiers are; NULL: there is one source */
-    const struct expr *process;               /* the call that .process makes: it may emit events; NULL: none */
-    bool may_recall;          /* prev() may be called */
+    bool is_step; /* True in a step condition, where fields of the candidate event take precedence over parts. */
+    bool is_aggregate; /* True inside .aggregate, where calls resolve to aggregate functions. */
+    bool has_window; /* True if the .aggregate follows a window. */
+    const struct stream_decl *merged; /* The stream if it merges several sources, otherwise NULL. */
+    const struct expr *process; /* The call in .process, which is allowed to emit events, or NULL. */
+    bool may_recall; /* True if prev() is allowed. */
 };
 
-struct global_call {          /* a function called while a global is computed */
+struct global_call { /* A function call in the initializer of a global. */
     struct fn_decl *function;
     struct position at;
 };
 
 struct checker {
     struct front *front;
-    uint32_t prevs;           /* calls of prev() so far */
+    uint32_t prevs; /* Number of prev() calls seen so far. */
     struct ast *ast;
     struct map connectors;    /* name -> connector_decl */
     struct map events;        /* name -> event_decl */
@@ -120,116 +126,137 @@ struct checker {
     struct map patterns;      /* name -> pattern_decl */
     struct map stream_indexes;                /* name -> index + 1 */
     struct map event_shapes;  /* name -> shape */
-    struct map type_ids;      /* event types named as sources -> id + 1 */
-    struct map sourced;       /* event types that some .from names -> anything */
-    struct map reported_types;                /* W030, W031 once per type */
+    struct map type_ids; /* Maps each event type used as a source to its id + 1. */
+    struct map sourced; /* The set of event types that have a .from. */
+    struct map reported_types; /* The event types already checked for W030 and W031. */
     struct shape *shapes;
     struct stream_info *infos;
-    uint32_t merge_work;      /* fields copied for merges, see check_stream.c */
+    uint32_t merge_work; /* Number of fields copied into merged shapes, limited by MERGE_WORK_MAX. */
     LIST_OF(struct global_call) global_calls;
-    bool has_event_time;      /* the sources have `time:` */
-    bool remembers;           /* some operator does: then nothing else may be called as the field that replicas share events out by */
-    const struct name *other_share;           /* what is; NULL: nothing */
-    LIST_OF(struct name) unknown;             /* connectors that only the cluster can have */
+    bool has_event_time; /* True if the sources set `time:`. */
+    bool remembers; /* True if any operator is stateful. The partition key must then not be redefined. */
+    const struct name *other_share; /* The first field that redefines the pipeline's partition key, or NULL. */
+    LIST_OF(struct name) unknown; /* Undeclared connectors that the cluster must provide. */
 };
 
-/* check.c */
-uint32_t check_stream_index(const struct checker *c, struct text name);        /* PROGRAM_NONE: no stream */
+/* ---- Declarations and shapes (check.c) ---- */
+/* Returns PROGRAM_NONE if there is no such stream. */
+uint32_t check_stream_index(const struct checker *c, struct text name);
 bool check_text_in(const struct text_list *list, struct text text);
 bool check_is_qualifier(const struct checker *c, const struct scope *scope, struct text name);
-void check_listed(struct checker *c, struct map *seen, struct name *name);     /* E009 if it is in the list already */
+/* Adds `name` to `seen`. Reports E009 if it is a duplicate. */
+void check_listed(struct checker *c, struct map *seen, struct name *name);
 void check_suggest_keys(struct suggest *suggest, const struct map *map);
 
 struct shape *shape_new(struct checker *c, struct text event);
 void shape_put(struct shape *shape, struct text field, enum vpl_kind kind);
 bool shape_get(const struct shape *shape, struct text field, enum vpl_kind *kind);
-struct shape *shape_of_event(struct checker *c, struct text event);            /* NULL: not declared or not fully known */
+/* Returns NULL if the event type is undeclared or some of its fields are unknown. */
+struct shape *shape_of_event(struct checker *c, struct text event);
 enum vpl_kind check_kind_of_type(struct checker *c, const struct texpr *type);
 
-/* check_expr.c */
+/* ---- Expressions and functions (check_expr.c) ---- */
 enum vpl_kind check_expr(struct checker *c, struct scope *scope, struct expr *expr);
-enum vpl_kind check_field(struct checker *c, const struct scope *scope, struct name name);    /* of the event that has the scope's shape */
+/* Returns the type of a field of the current event. Reports W013 if the event is known not to have it. */
+enum vpl_kind check_field(struct checker *c, const struct scope *scope, struct name name);
 void check_condition(struct checker *c, struct scope *scope, struct expr *expr);
-bool check_is_function(const struct checker *c, struct text name);             /* of the program, or built in */
-/* The value of a literal, or of a global that is one and is never assigned. */
+bool check_is_function(const struct checker *c, struct text name); /* True for a user-defined or built-in function. */
+/* Gets the value of a literal, or of a global that is set to a literal and never reassigned. Returns false for other
+ * expressions. */
 bool check_constant(const struct checker *c, const struct expr *expr, struct constant *out);
-bool check_fold(const struct checker *c, struct expr *expr, struct constant *out);       /* from now on the expression is the literal */
+/* Like check_constant(), but also replaces the expression with its value. */
+bool check_fold(const struct checker *c, struct expr *expr, struct constant *out);
 
 void check_globals(struct checker *c);
 void check_functions(struct checker *c);
 
-/* check_connector.c */
+/* ---- Connectors (check_connector.c) ---- */
 void check_connectors(struct checker *c);
-void check_unknown_connectors(struct checker *c);   /* W033, once for all of them */
+void check_unknown_connectors(struct checker *c); /* Reports one W033 that lists the undeclared connectors. */
 
-void check_unknown_param(struct checker *c, struct text of, struct name name, const struct suggest *suggest);       /* E037 */
-bool check_has_field(struct text text, const char *opening);       /* `opening` is followed by a field or a call */
+/* Reports that the operator or connector type `of` has no parameter `name` (E037). */
+void check_unknown_param(struct checker *c, struct text of, struct name name, const struct suggest *suggest);
+/* True if `text` contains `opening` followed by something that looks like a field or a call. */
+bool check_has_field(struct text text, const char *opening);
 
-/* check_stream.c; of .from, .to and .log: check_connector.c */
-struct stream_state {         /* along the chain of one stream */
+/* ---- Streams and their operators ---- */
+struct stream_state { /* The checker's state while it walks the operators of one stream. */
     struct stream_decl *stream;
     uint32_t index;
     struct scope scope;
-    bool is_built;            /* select, emit, aggregate or process came */
-    struct op *window;        /* NULL: none came */
-    const struct expr *keep;  /* of it */
+    bool is_built; /* True once a source or operator has built a new event. */
+    struct op *window; /* The preceding .window, or NULL. */
+    const struct expr *keep; /* The window's `keep` argument, or NULL. */
     uint32_t aggregates;
-    struct expr *key;         /* of the last partition_by; NULL: none came */
-    struct expr *group;       /* the same if it stands behind the window */
-    bool has_chosen_by_prev;  /* a `where` came that calls prev() */
+    struct expr *key; /* The key of the latest .partition_by, or NULL. */
+    struct expr *group; /* The key of a .partition_by between the window and its .aggregate, or NULL. */
+    bool has_chosen_by_prev; /* True after a .where that calls prev(). */
 };
 void check_streams(struct checker *c);
 void check_add_roots(struct checker *c, uint64_t **roots, const struct step *step);
-const struct shape *check_branches_shape(struct checker *c, struct stream_decl *stream);      /* any field that one of them has */
+/* Returns the union of the fields of all branches, or NULL if unknown. */
+const struct shape *check_branches_shape(struct checker *c, struct stream_decl *stream);
 void check_bad_args(struct checker *c, const struct op *op, struct position at);
-/* A number of events or milliseconds; false after E062. */
+/* Reads a positive constant count or duration (in ms). Returns false after reporting E062. */
 bool check_positive(struct checker *c, const struct expr *expr, const char *what, int64_t *out, bool *is_duration);
-/* Items of an event's type in a function, with unique names (E009, E022); their fields as a new shape. */
+/* Checks that the fields of an `emit` statement have unique names (E009, E022). Returns the shape of the emitted
+ * event. */
 struct shape *check_emit_items(struct checker *c, struct scope *scope, const struct stmt *emit);
-const struct shape *check_shape_of_step(struct checker *c, const struct step *step);          /* NULL: unknown */
-void check_add_step(struct checker *c, struct scope *scope, const struct step *step);         /* its names stand for the current event */
+/* Returns NULL if the fields of the step's events are unknown. */
+const struct shape *check_shape_of_step(struct checker *c, const struct step *step);
+/* Makes the step's source name and alias refer to the current event in `scope`. */
+void check_add_step(struct checker *c, struct scope *scope, const struct step *step);
 void check_from(struct checker *c, struct stream_decl *stream);
-void check_time(struct checker *c, struct stream_state *state);                /* of .from, whose event the scope knows */
+/* Checks the `time:` parameter of .from. The scope must already describe the source's events. */
+void check_time(struct checker *c, struct stream_state *state);
 void check_lateness(struct checker *c, struct stream_state *state, struct op *op);
 void check_to(struct checker *c, struct stream_state *state, struct op *op);
 void check_log(struct checker *c, struct stream_state *state, struct op *op);
-/* E062 unless it is a positive constant one. */
+/* Reads a positive constant duration in ms, or reports E062. */
 void check_duration(struct checker *c, const struct expr *expr, int64_t *out);
-/* true: the call is an aggregate and done with */
+/* Returns true if `call` was handled as an aggregate and needs no further checks. */
 bool check_aggregate_call(struct checker *c, struct scope *scope, struct expr *call);
-/* How to write an aggregate that stands where none can; NULL: `name` is none. */
+/* Returns a hint for an aggregate function used outside .aggregate, or NULL if `name` is not an aggregate. */
 const char *check_aggregate_hint(struct checker *c, struct text name);
-/* true: E073 */
+/* Reports E073 and returns true if .aggregate reads `field` outside an aggregate function. */
 bool check_aggregate_field(struct checker *c, const struct scope *scope, struct name field);
 
-/* check_shared.c: what remembers events under `key` must fit the replicas, E101 */
+/* Reports E101 unless state that is partitioned by `key` is consistent with the way events are distributed among
+ * replicas. `what` names the operator. */
 void check_shared(struct checker *c, const struct expr *key, struct position at, const char *what);
 void check_shared_emit(const struct checker *c, struct fn_decl *function, const struct stmt *emit);
 void check_shared_process(struct checker *c, const struct fn_decl *function, const struct expr *call);
 void check_shared_end(const struct checker *c);
 void check_shared_join(struct checker *c, const struct stream_decl *stream);
 void check_shared_op(struct checker *c, const struct stream_state *state, const struct op *op, bool has_prev);
-bool check_may_recall(const struct op *op);   /* its expressions may call prev() */
+bool check_may_recall(const struct op *op); /* True if the operator's expressions may call prev(). */
 void check_prev(struct checker *c, const struct scope *scope, struct expr *call);
-void check_recalled_items(struct checker *c, const struct op *op);            /* which names inside of prev() are items of the list */
+/* Resolves prev() arguments that refer to items of the same select or emit list. */
+void check_recalled_items(struct checker *c, const struct op *op);
 void check_changed(struct checker *c, struct stream_state *state, struct op *op);
-void check_hold(struct checker *c, struct op *op);                             /* debounce, throttle */
+void check_hold(struct checker *c, struct op *op); /* Checks the interval of .debounce or .throttle. */
 
-/* check_expr.c: W035 */
+/* Warns about uses of an operator that are valid but probably unintended (W035). */
 void check_traps(struct checker *c, struct stream_state *state, const struct op *op, bool has_prev);
-const struct part_list *check_found_by(const struct checker *c, const struct step *step);     /* what was looked up for its events; NULL: nothing */
+/* Returns the .lookup rows attached to the step's events, or NULL. */
+const struct part_list *check_found_by(const struct checker *c, const struct step *step);
 void check_named_arguments(struct checker *c);
 void check_loop_condition(struct checker *c, const struct scope *scope, const struct step *step);
 
-/* check_match.c */
+/* ---- Sequences, joins and lookups (check_match.c) ---- */
 void check_patterns(struct checker *c);
-void check_find_matches(struct checker *c, struct stream_decl *stream);        /* is it a sequence? Fills `matches` and `match_key` */
-void check_collect_steps(struct checker *c, struct stream_decl *stream);       /* all that names a source */
-void check_match_where(struct checker *c, const struct scope *scope, struct expr *condition);    /* W015 */
+/* Sets `matches` and `match_key` if the stream is a sequence. */
+void check_find_matches(struct checker *c, struct stream_decl *stream);
+/* Collects every reference to a source in stream->steps. */
+void check_collect_steps(struct checker *c, struct stream_decl *stream);
+/* Reports W015 if a .where after a sequence refers to several steps. */
+void check_match_where(struct checker *c, const struct scope *scope, struct expr *condition);
 void check_begin_match(struct checker *c, struct stream_state *state);
-struct part *check_find_part(const struct scope *scope, struct text name);     /* NULL: none */
-const struct part *check_part_called(const struct checker *c, const struct scope *scope, struct text name);  /* also by its source; NULL: none */
-void check_add_part(struct checker *c, struct scope *scope, const struct part *part);         /* in place of one of that name */
+struct part *check_find_part(const struct scope *scope, struct text name); /* Returns NULL if no part has this name. */
+/* Like check_find_part(), but also accepts the source name or root type of a part. */
+const struct part *check_part_called(const struct checker *c, const struct scope *scope, struct text name);
+/* Adds a part to the scope, replacing any part with the same name. */
+void check_add_part(struct checker *c, struct scope *scope, const struct part *part);
 void check_join(struct checker *c, struct stream_state *state);
 void check_lookup(struct checker *c, struct stream_state *state, struct op *op);
 

@@ -1,4 +1,4 @@
-/* Connectors: parameters of declared ones, and what a .from or .to finds under a name; constant parameters of operators, topics and filters. */
+/* Checks connector declarations and the parameters of .from, .to and .log, including topics and topic filters. */
 #include "common/base/connector_params.h"
 #include "common/base/topic.h"
 #include "common/vpl/check.h"
@@ -17,18 +17,19 @@ static bool check_use_param(const struct checker *c, uint32_t use, const char *p
 
 /* ==== parameters and connectors ===================================================================================== */
 
-/* ---- constant parameters of .from, .to and .log, topics and filters ------------------------------------------------- */
+/* ---- Constant parameters ---- */
 
 static bool bad_value(struct checker *c, const struct arg *arg, const char *hint)
 {
-    report(c->front, E034, arg->value->at, hint, "bad value for parameter `%.*s`", TEXT_ARGS(arg->name.text));
+    report(c->front, E034, arg->value->at, hint, "invalid value for parameter `%.*s`", TEXT_ARGS(arg->name.text));
     return false;
 }
 
-/* What a coordinator took once is not refused by a worker that is newer. */
+/* Unknown parameters are ignored in a program that a coordinator already accepted, so that a newer worker does not
+ * reject it. */
 void check_unknown_param(struct checker *c, struct text of, struct name name, const struct suggest *suggest)
 {
-    const char *hint = suggest_hint(c->front, suggest, suggest_habit(HABIT_PARAMETER, name.text));
+    const char *hint = suggest_hint(c->front, suggest, suggest_habit(FOREIGN_PARAMETER, name.text));
     if (!c->front->options->was_accepted)
         report(c->front, E037, name.at, hint, "`%.*s` has no parameter `%.*s`", TEXT_ARGS(of), TEXT_ARGS(name.text));
 }
@@ -43,19 +44,19 @@ static bool read_text(struct checker *c, const struct arg *arg, const char *hint
 
 static bool check_param_text(struct checker *c, const struct arg *arg, struct text *out)
 {
-    return read_text(c, arg, "a string", out);
+    return read_text(c, arg, "expected a constant string", out);
 }
 
-/* a topic of .to */
+/* Reads the topic template of .to. */
 static bool check_param_template(struct checker *c, const struct arg *arg, struct text *out)
 {
-    return read_text(c, arg, "a string, into which `${x}` puts the field `x`", out);
+    return read_text(c, arg, "expected a constant string; use `${x}` inside it to insert the field `x`", out);
 }
 
 static bool check_param_bool(struct checker *c, const struct arg *arg, bool *out)
 {
     struct constant value;
-    if (!check_constant(c, arg->value, &value) || value.kind != CONSTANT_BOOL) return bad_value(c, arg, "true or false");
+    if (!check_constant(c, arg->value, &value) || value.kind != CONSTANT_BOOL) return bad_value(c, arg, "expected `true` or `false`");
     *out = value.boolean;
     return true;
 }
@@ -64,7 +65,7 @@ static bool check_param_qos(struct checker *c, const struct arg *arg, uint8_t *o
 {
     struct constant value;
     if (!check_constant(c, arg->value, &value) || value.kind != CONSTANT_INT || value.integer < 0 || value.integer > 2)
-        return bad_value(c, arg, "0, 1 or 2");
+        return bad_value(c, arg, "expected 0, 1 or 2");
     *out = (uint8_t)value.integer;
     return true;
 }
@@ -100,7 +101,7 @@ bool check_has_field(struct text text, const char *opening)
 
 static bool bad_template(struct checker *c, struct position at)
 {
-    report(c->front, E033, at, "`${field}` or `${topic(1)}`; `$$` is a `$`", "bad topic");
+    report(c->front, E033, at, "write a placeholder like `${field}` or `${topic(1)}`, or `$$` for a literal `$`", "empty or unclosed placeholder in topic");
     return false;
 }
 
@@ -120,19 +121,20 @@ static bool push_hole(struct checker *c, struct scope *scope, struct text rest, 
     struct topic_piece piece = { .expr = parser_run_placeholder(c->front, c->ast, tokens) };
     if (piece.expr == NULL) return false;
     if (piece.expr->kind == EXPR_ARRAY || piece.expr->kind == EXPR_RANGE || piece.expr->kind == EXPR_MAP)
-        report(c->front, E033, at, "insert a string, number or bool", "bad topic: `${...}` is an array or a map");
+        report(c->front, E033, at, "insert a string, number or bool", "cannot insert an array or a map into a topic");
     check_expr(c, scope, piece.expr);
     PUSH(c->front, &sink->pieces, piece);
     return true;
 }
 
-/* Splits `text${expression}text`; E033 if malformed. Expressions are checked in `scope`. */
+/* Splits a topic template into literals and `${expression}` placeholders, and checks the expressions in `scope`.
+ * Reports E033 if the template is malformed. */
 static bool check_template(struct checker *c, struct scope *scope, struct text text, struct position at, struct sink *sink)
 {
     OWNED(text_builder) literal = { 0 };
     bool is_good = true;
     if (check_has_field(text, "{") && !check_has_field(text, "${"))
-        report(c->front, W019, at, "`${x}` puts the field `x` in", "`{...}` is kept as it is");
+        report(c->front, W019, at, "write `${x}` to insert the field `x`", "`{...}` in a topic is treated as literal text");
     for (size_t i = 0; i < text.length && is_good;) {
         bool has_next = i + 1 < text.length;
         if (text.data[i] == '$' && has_next && text.data[i + 1] == '{') {
@@ -194,7 +196,7 @@ static void append_value(struct text_builder *out, const struct expr *expr, bool
     }
 }
 
-/* Text form of a parameter; a bare name is taken as a global if that is a constant. */
+/* Returns a parameter value as a string. The name of a constant global is replaced by its value. */
 static struct text value_text(struct checker *c, const struct expr *expr)
 {
     OWNED(text_builder) out = { 0 };
@@ -208,7 +210,8 @@ static struct text value_text(struct checker *c, const struct expr *expr)
 static bool fits(struct checker *c, const struct arg *arg, const struct connector_rule *rule)
 {
     struct constant value;
-    bool is_plain = rule->value == CONNECTOR_NUMBER || rule->value == CONNECTOR_CHOICE;      /* written as text or not */
+    /* Numbers and choices may be written with or without quotes. */
+    bool is_plain = rule->value == CONNECTOR_NUMBER || rule->value == CONNECTOR_CHOICE;
     if (!check_constant(c, arg->value, &value) || (!is_plain && value.kind != CONSTANT_STRING)) return false;
     return connector_rule_allows(rule, value_text(c, arg->value));
 }
@@ -224,10 +227,11 @@ static void check_param(struct checker *c, const struct connector_decl *connecto
         struct suggest suggest = { .front = c->front, .nearest = connector_rule_nearest(kind, name) };
         check_unknown_param(c, kind, arg->name, &suggest);
     } else if (connector_param_is_masked(value_text(c, arg->value)) && connects) {
-        report(c->front, E034, arg->value->at, "\"***\" stands for a stored value only in a connector that is written as it was shown: write it again",
-               "bad value for parameter `%.*s`", TEXT_ARGS(name));
+        report(c->front, E034, arg->value->at, "enter the secret again; \"***\" keeps the stored secret only if the connector declaration is unchanged",
+               "invalid value for parameter `%.*s`", TEXT_ARGS(name));
     } else if (problem != NULL || !fits(c, arg, rule)) {
-        report(c->front, E034, arg->value->at, problem != NULL ? problem : rule->expected, "bad value for parameter `%.*s`", TEXT_ARGS(name));
+        const char *hint = front_format(c->front, "must be %s", problem != NULL ? problem : rule->expected);
+        report(c->front, E034, arg->value->at, hint, "invalid value for parameter `%.*s`", TEXT_ARGS(name));
     }
 }
 
@@ -257,11 +261,11 @@ static void check_params_together(struct checker *c, const struct connector_decl
     struct connector_clash clash;
     const char *missing = connector_rules_missing(kind, &given);
     if (missing != NULL) {
-        const char *hint = front_format(c->front, "`%.*s(%s: \"...\")`", TEXT_ARGS(kind), missing);
-        report(c->front, E022, connector->kind.at, hint, "bad arguments for `%.*s`: no %s", TEXT_ARGS(kind), missing);
+        const char *hint = front_format(c->front, "write `%.*s(%s: \"...\")`", TEXT_ARGS(kind), missing);
+        report(c->front, E022, connector->kind.at, hint, "`%.*s` connector is missing the required parameter `%s`", TEXT_ARGS(kind), missing);
     } else if (connector_rules_clash(kind, &given, &clash)) {
         const struct arg *arg = find_param(connector, clash.name);
-        report(c->front, E034, arg == NULL ? connector->kind.at : arg->value->at, clash.expected, "bad value for parameter `%s`", clash.name);
+        report(c->front, E034, arg == NULL ? connector->kind.at : arg->value->at, front_format(c->front, "must be %s", clash.expected), "invalid value for parameter `%s`", clash.name);
     }
 }
 
@@ -282,7 +286,7 @@ void check_connectors(struct checker *c)
         if (!c->ast->connectors.items[i]->is_broken) check_connector(c, c->ast->connectors.items[i]);
 }
 
-/* ---- uses ----------------------------------------------------------------------------------------------------------- */
+/* ---- References to connectors ---- */
 
 static uint32_t find_use(const struct checker *c, struct text name)
 {
@@ -317,9 +321,9 @@ static uint32_t add_external(struct checker *c, struct text name)
     return PROGRAM_NONE;
 }
 
-#define ONE_UNKNOWN "connector `%.*s` is not declared here: the cluster must have it"
+#define ONE_UNKNOWN "connector `%.*s` is not declared in this program, so the cluster must provide it"
 
-/* The cluster may have it, which a program alone cannot tell. Nothing is known about it: neither its topic nor whether it has any. */
+/* Registers an undeclared connector that may exist in the cluster. Its type and default topic are unknown. */
 static uint32_t add_unknown(struct checker *c, const struct expr *name, struct suggest *suggest)
 {
     struct name unknown = { .text = name->name, .at = name->at };
@@ -337,7 +341,7 @@ void check_unknown_connectors(struct checker *c)
     const struct name *first = &c->unknown.items[0];
     for (uint32_t i = 0; i < c->unknown.count; i++) text_append_format(&names, "%s`%.*s`", i == 0 ? "" : ", ", TEXT_ARGS(c->unknown.items[i].text));
     if (c->unknown.count == 1) report(c->front, W033, first->at, NULL, ONE_UNKNOWN, TEXT_ARGS(first->text));
-    else report(c->front, W033, first->at, NULL, "connectors %s are not declared here: the cluster must have them", text_builder_cstr(&names));
+    else report(c->front, W033, first->at, NULL, "connectors %s are not declared in this program, so the cluster must provide them", text_builder_cstr(&names));
 }
 
 static uint32_t unknown_connector(struct checker *c, const struct expr *name)
@@ -365,13 +369,14 @@ static uint32_t check_kind(struct checker *c, const struct expr *name, uint32_t 
     else if (*has_topics || (is_running && is_sink && !is_source))
         return use;
     else if (is_running)
-        report(c->front, E032, name->at, NULL, "connector kind `%.*s` is not supported%s", TEXT_ARGS(kind), is_sink ? " as a source" : "");
+        report(c->front, E032, name->at, NULL, "connector type `%.*s` is not supported%s", TEXT_ARGS(kind), is_sink ? " as a source" : "");
     else
-        report(c->front, W032, name->at, NULL, "connector kind `%.*s` is only checked", TEXT_ARGS(kind));
+        report(c->front, W032, name->at, NULL, "connector type `%.*s` is accepted here, but may not be supported when the program runs", TEXT_ARGS(kind));
     return use;
 }
 
-/* Index into ast.uses, or PROGRAM_NONE after a report. `has_topics`: its topics follow the rules of mqtt. */
+/* Resolves a connector name. Returns an index into ast.uses, or PROGRAM_NONE after an error. Sets *has_topics if the
+ * connector uses MQTT topics. */
 static uint32_t check_connector_use(struct checker *c, const struct expr *name, bool is_source, bool *has_topics)
 {
     *has_topics = false;
@@ -384,7 +389,6 @@ static uint32_t check_connector_use(struct checker *c, const struct expr *name, 
 }
 
 /* ==== .from, .to and .log =========================================================================================== */
-/* What leaves and enters: .from, .to and .log with their parameters. */
 
 static bool is_repeated(const struct arg_list *args, uint32_t at)
 {
@@ -405,23 +409,23 @@ static void unknown_param(struct checker *c, const char *of, struct name name, c
 static const char *const from_params[] = { "topic", "qos", "share", "dead_letter", "sequence", "time", "allowed_lateness", "max_ahead", "type",
                                           "format" };
 
-static void bad_topic(struct checker *c, struct position at, const char *what)
+static void bad_topic(struct checker *c, struct position at, const char *what, const char *hint)
 {
-    report(c->front, E033, at, NULL, "%s", what);
+    report(c->front, E033, at, hint, "%s", what);
 }
 
-/* The messages of `$share/g/t` arrive on `t`: written as a topic it would match none of them. */
+/* Rejects a `$share/group/t` filter. Its messages would arrive with the topic `t`, which the filter does not match. */
 static void check_filter(struct checker *c, struct text filter, struct position at)
 {
-    if (text_starts_with(filter, "$share/")) report(c->front, E033, at, "`topic: \"t\", share: \"group\"`", "bad topic filter");
-    else if (!topic_is_filter(filter)) bad_topic(c, at, "bad topic filter");
+    if (text_starts_with(filter, "$share/")) report(c->front, E033, at, "for a shared subscription, write `topic: \"t\", share: \"group\"`", "topic filter must not start with `$share/`");
+    else if (!topic_is_filter(filter)) bad_topic(c, at, "invalid topic filter", "a filter must not be empty, each wildcard must be a whole level, and `#` must come last");
 }
 
 static bool check_plain_topic(struct checker *c, const struct arg *arg, struct text *out)
 {
     if (!check_param_text(c, arg, out)) return false;
     if (topic_is_valid(*out)) return true;
-    bad_topic(c, arg->value->at, "bad topic");
+    bad_topic(c, arg->value->at, "invalid topic", "a topic must not be empty or contain `+`, `#` or NUL");
     return false;
 }
 
@@ -430,14 +434,14 @@ static void check_share(struct checker *c, const struct arg *arg, struct text *o
     if (!check_param_text(c, arg, out)) return;
     bool is_good = topic_is_valid(*out) && memchr(out->data, '/', out->length) == NULL;
     if (!is_good)
-        report(c->front, E034, arg->value->at, "a group's name without `/`, `+` and `#`", "bad value for parameter `share`");
+        report(c->front, E034, arg->value->at, "expected a group name without `/`, `+` or `#`", "invalid value for parameter `share`");
 }
 
 static void check_sequence(struct checker *c, const struct arg *arg, struct text *out)
 {
     struct text field = { 0 };
     if (check_param_text(c, arg, &field) && field.length == 0)
-        report(c->front, E034, arg->value->at, "the name of a field, such as \"seq\"", "bad value for parameter `sequence`");
+        report(c->front, E034, arg->value->at, "expected a field name, such as \"seq\"", "invalid value for parameter `sequence`");
     *out = field;
 }
 
@@ -451,7 +455,7 @@ static void check_naming(struct checker *c, const struct arg *arg, struct progra
         from->naming = PROGRAM_NAMED_BY_MEMBER;
         from->type_member = value.string;
     } else {
-        report(c->front, E034, arg->value->at, "the name of a member, such as \"kind\", or null: no member names the type", "bad value for parameter `type`");
+        report(c->front, E034, arg->value->at, "expected the name of the field that holds the event type, such as \"kind\", or null to accept every type", "invalid value for parameter `type`");
     }
 }
 
@@ -461,10 +465,10 @@ static void check_format(struct checker *c, const struct arg *arg, struct progra
     if (!check_param_text(c, arg, &format)) return;
     from->is_value = text_is(format, "value");
     if (!from->is_value && !text_is(format, "json"))
-        report(c->front, E034, arg->value->at, "\"json\", or \"value\" for payloads such as 23.5 and ON", "bad value for parameter `format`");
+        report(c->front, E034, arg->value->at, "expected \"json\", or \"value\" for plain payloads such as 23.5 and ON", "invalid value for parameter `format`");
 }
 
-/* Of all durations this one may be 0, which is what it is if nobody says it. */
+/* Unlike other durations, the allowed lateness may be 0, which is its default. */
 static void check_allowed_lateness(struct checker *c, const struct expr *expr, struct program_from *from)
 {
     struct constant value;
@@ -491,7 +495,7 @@ static void check_from_param(struct checker *c, struct stream_decl *stream, cons
     } else if (text_is(arg->name.text, "format")) {
         check_format(c, arg, from);
     } else if (text_is(arg->name.text, "time")) {
-        stream->time = arg->value;                          /* check_time looks at it, where the fields are known */
+        stream->time = arg->value; /* Checked later by check_time(), once the event's fields are known. */
     } else if (text_is(arg->name.text, "allowed_lateness")) {
         check_allowed_lateness(c, arg->value, from);
     } else if (text_is(arg->name.text, "max_ahead")) {
@@ -510,7 +514,7 @@ static bool has_arg(const struct arg_list *args, const char *name)
 
 static void ignore_without_time(struct checker *c, const char *name, struct position at)
 {
-    report(c->front, W020, at, "it goes with `time:`", "parameter `%s` is ignored", name);
+    report(c->front, W020, at, "it only applies to a source that sets `time:`", "parameter `%s` is ignored", name);
 }
 
 static void needs_time(struct checker *c, const struct stream_decl *stream, const char *name)
@@ -529,11 +533,11 @@ void check_time(struct checker *c, struct stream_state *state)
     needs_time(c, state->stream, "max_ahead");
 }
 
-/* `.allowed_lateness(c)` behind `.from`, or `.watermark(c)`, is its parameter. */
+/* Treats .allowed_lateness(d) or .watermark(d) directly after .from as the source's `allowed_lateness` parameter. */
 void check_lateness(struct checker *c, struct stream_state *state, struct op *op)
 {
     if (state->stream->source != SOURCE_FROM || op != &state->stream->ops.items[0])
-        report(c->front, E023, op->name.at, "directly behind `.from(...)`", "`%s` cannot be used here", op->info->name);
+        report(c->front, E023, op->name.at, "move it directly after `.from(...)`", "`%s` cannot be used here", op->info->name);
     else if (op->args.count != 1) check_bad_args(c, op, op->name.at);
     else if (state->stream->time == NULL) ignore_without_time(c, op->info->name, op->name.at);
     else check_allowed_lateness(c, op->args.items[0].value, &state->stream->from);
@@ -563,7 +567,7 @@ void check_from(struct checker *c, struct stream_decl *stream)
     for (uint32_t i = 1; i < stream->args.count; i++) {
         const struct arg *arg = &stream->args.items[i];
         if (is_repeated(&stream->args, i))
-            report(c->front, E022, arg->name.at, ".from(Connector, topic: \"...\", qos: 1)", "bad arguments for `from`: `%.*s` is repeated",
+            report(c->front, E022, arg->name.at, "usage: .from(Connector, topic: \"...\", qos: 1)", "parameter `%.*s` is given more than once in `from`",
                    TEXT_ARGS(arg->name.text));
         else
             check_from_param(c, stream, arg);
@@ -572,11 +576,11 @@ void check_from(struct checker *c, struct stream_decl *stream)
     check_source_client(c, &stream->from, connector->at);
     if (!has_arg(&stream->args, "sequence")) (void)check_use_param(c, stream->from.connector, "sequence", &stream->from.sequence);
     if (has_arg(&stream->args, "sequence") && stream->from.share.length > 0)
-        report(c->front, E022, stream->source_at, "leave out `share` or `sequence`",
-               "bad arguments for `from`: members of a shared subscription do not see all numbers");
+        report(c->front, E022, stream->source_at, "remove `share` or `sequence`",
+               "`sequence` cannot be combined with `share`, because each subscriber receives only some of the sequence numbers");
     if (has_arg(&stream->args, "topic")) return;
     if (!check_use_param(c, stream->from.connector, "topic", &stream->from.topic)) {
-        if (has_topics) bad_topic(c, stream->source_at, "no topic");
+        if (has_topics) bad_topic(c, stream->source_at, "missing topic", NULL);
     } else if (has_topics) {
         check_filter(c, stream->from.topic, stream->source_at);
     }
@@ -595,7 +599,7 @@ static bool is_good_topic(const struct sink *sink)
 
 static void check_to_topic(struct checker *c, struct stream_state *state, struct op *op, struct text topic, struct position at)
 {
-    if (check_template(c, &state->scope, topic, at, &op->sink) && !is_good_topic(&op->sink)) bad_topic(c, at, "bad topic");
+    if (check_template(c, &state->scope, topic, at, &op->sink) && !is_good_topic(&op->sink)) bad_topic(c, at, "invalid topic", "a topic must not be empty or contain `+`, `#` or NUL");
 }
 
 static void check_to_param(struct checker *c, struct stream_state *state, struct op *op, const struct arg *arg)
@@ -636,9 +640,11 @@ void check_to(struct checker *c, struct stream_state *state, struct op *op)
             check_to_param(c, state, op, arg);
     }
     struct text topic;
-    if (!is_found || has_unnamed || has_arg(&op->args, "topic")) return;       /* `.to(Mq, "a")`: that will be the topic */
+    /* An unnamed argument, as in `.to(Mq, "a")`, was probably meant as the topic. Do not also report a missing
+     * topic. */
+    if (!is_found || has_unnamed || has_arg(&op->args, "topic")) return;
     if (check_use_param(c, op->sink.connector, "topic", &topic)) check_to_topic(c, state, op, topic, op->name.at);
-    else if (has_topics) bad_topic(c, op->name.at, "no topic");
+    else if (has_topics) bad_topic(c, op->name.at, "missing topic", NULL);
 }
 
 /* ---- .log ----------------------------------------------------------------------------------------------------------- */
@@ -654,10 +660,10 @@ static void check_level(struct checker *c, struct op *op, const struct arg *arg)
             op->level = (enum program_log_level)i;
             return;
         }
-        report(c->front, E080, arg->value->at, NULL, "`.log` has no level \"%.*s\"", TEXT_ARGS(value.string));
+        report(c->front, E080, arg->value->at, NULL, "unknown log level \"%.*s\"", TEXT_ARGS(value.string));
         return;
     }
-    report(c->front, E080, arg->value->at, NULL, "the level of `.log` is no constant string");
+    report(c->front, E080, arg->value->at, NULL, "the log level must be a constant string");
 }
 
 void check_log(struct checker *c, struct stream_state *state, struct op *op)

@@ -1,11 +1,12 @@
-/* Expressions: what each name means (3.3) and of which kind the value is, as far as that is known. */
+/* Resolves names and infers static types in expressions, globals and functions. */
 #include "common/base/clock.h"
 #include "common/vpl/check.h"
 
 static enum vpl_kind check_operand(struct checker *c, struct scope *scope, struct expr *expr);
 
-/* ==== traps ========================================================================================================= */
-/* What is allowed, but hardly what its author means: W035 says what it does, and how the other thing is written. */
+/* ==== Common pitfalls ==== */
+/* These checks report W035 for code that is valid but probably unintended. The message describes the actual behavior,
+ * and the hint shows the likely fix. */
 
 static bool is_call(const struct expr *expr, const char *name)
 {
@@ -25,8 +26,8 @@ static void check_key(struct checker *c, const struct expr *key)
 {
     if (key == NULL || key->kind != EXPR_LITERAL || key->literal.kind != CONSTANT_STRING) return;
     struct text text = key->literal.string;
-    report(c->front, W035, key->at, front_format(c->front, "the field is `%.*s`, without quotes", TEXT_ARGS(text)),
-           "a text in quotes is the same for every event");
+    report(c->front, W035, key->at, front_format(c->front, "remove the quotes to use the field `%.*s`", TEXT_ARGS(text)),
+           "this key is a string literal, so it is the same for every event");
 }
 static void check_keys(struct checker *c, const struct op *op)
 {
@@ -43,17 +44,18 @@ static bool check_counted(void *self, struct expr *expr)
     struct checker *c = self;
     bool is_summed = (is_call(expr, "count") || is_call(expr, "sum") || is_call(expr, "avg")) && expr->operands.count == 1;
     if (is_summed && is_condition(expr->operands.items[0]))
-        report(c->front, W035, expr->at, "`sum(if v > 5 then 1 else 0)`", "`%.*s` of a condition does not count where it holds", TEXT_ARGS(expr->name));
+        report(c->front, W035, expr->at, "to count them, write `sum(if v > 5 then 1 else 0)`", "`%.*s` applied to a condition does not count the events that satisfy it", TEXT_ARGS(expr->name));
     return true;
 }
-/* A window without aggregate lets its events go one by one. */
+/* Warns about an array function that was probably meant as an aggregate. A window without .aggregate releases its
+ * events one at a time. */
 static bool check_function_of_array(void *self, struct expr *expr)
 {
     struct checker *c = self;
     bool is_aggregate = is_call(expr, "sum") || is_call(expr, "avg") || is_call(expr, "first") || is_call(expr, "last");
     if (is_aggregate && expr->operands.count == 1 && expr->operands.items[0]->kind == EXPR_NAME)
-        report(c->front, W035, expr->at, front_format(c->front, "`.window(...).aggregate(x: %.*s(...))`", TEXT_ARGS(expr->name)),
-               "`%.*s` is of an array in one event here: only `.aggregate` sees the whole window", TEXT_ARGS(expr->name));
+        report(c->front, W035, expr->at, front_format(c->front, "write `.window(...).aggregate(x: %.*s(...))`", TEXT_ARGS(expr->name)),
+               "outside `.aggregate`, `%.*s` operates on an array in a single event, not on the window", TEXT_ARGS(expr->name));
     return true;
 }
 static bool has_held_events(const struct stream_state *state, const struct op *op)
@@ -63,21 +65,22 @@ static bool has_held_events(const struct stream_state *state, const struct op *o
         if (is_op(before, OP_ID_SELECT) || is_op(before, OP_ID_EMIT) || is_op(before, OP_ID_PROCESS)) return false;
     return true;
 }
-/* `.window` behind a join says how old its events may be. */
+/* On a join, .window limits the age of the joined events. It does not apply to a following .aggregate. */
 static void check_aggregate_of_join(struct checker *c, const struct stream_state *state, const struct op *op)
 {
     if (state->stream->source != SOURCE_JOIN || state->window != NULL) return;
     for (uint32_t i = 0; i < state->stream->ops.count; i++) {
         if (!is_op(&state->stream->ops.items[i], OP_ID_WINDOW)) continue;
         struct text name = state->stream->name.text;
-        report(c->front, W035, op->name.at, front_format(c->front, "a second stream: `%.*s.window(5m).aggregate(...)`", TEXT_ARGS(name)),
-               "the `window` is that of the join: this counts on for ever");
+        report(c->front, W035, op->name.at, front_format(c->front, "aggregate in a second stream: `%.*s.window(5m).aggregate(...)`", TEXT_ARGS(name)),
+               "this aggregate is never reset, because `.window` applies only to the join");
         return;
     }
 }
 
-/* ---- looking back ---------------------------------------------------------------------------------------------------- */
-/* `v: v ?? prev(v)`: the field of the event before, which lacked it as well if two in a row do. */
+/* ---- Pitfalls of prev() ---- */
+/* Warns about `v: v ?? prev(v)`. It reads the previous input field, so the result is null when two consecutive events
+ * lack `v`. */
 static void check_last_known(struct checker *c, const struct arg *item)
 {
     const struct expr *value = item->value;
@@ -86,8 +89,8 @@ static void check_last_known(struct checker *c, const struct arg *item)
         const struct expr *prev = value->operands.items[i], *of = is_call(prev, "prev") && prev->operands.count > 0 ? prev->operands.items[0] : NULL;
         bool is_field = of != NULL && of->kind == EXPR_NAME && of->resolved != RESOLVED_ITEM && text_equal(of->name, item->name.text);
         if (is_field)
-            report(c->front, W035, prev->at, front_format(c->front, "the last known value: `last: %.*s ?? prev(last)`", TEXT_ARGS(of->name)),
-                   "`prev(%.*s)` is the field of the event before, and may be null, too", TEXT_ARGS(of->name));
+            report(c->front, W035, prev->at, front_format(c->front, "to keep the last known value, write `last: %.*s ?? prev(last)`", TEXT_ARGS(of->name)),
+                   "`prev(%.*s)` reads the field of the previous input event, which may also be null", TEXT_ARGS(of->name));
     }
 }
 
@@ -102,25 +105,25 @@ void check_traps(struct checker *c, struct stream_state *state, const struct op 
         if (is_built) check_last_known(c, &op->args.items[i]);
     }
     if (is_op(op, OP_ID_DEBOUNCE) && c->has_event_time)
-        report(c->front, W035, op->name.at, "leave `time:` out where silence counts", "with `time:` the clock stands while no events come: so does `debounce`");
+        report(c->front, W035, op->name.at, "remove `time:` from the sources to detect inactivity", "`debounce` cannot fire while no events arrive, because with `time:` only events advance the clock");
     if (is_built && has_prev && state->has_chosen_by_prev)
-        report(c->front, W035, op->name.at, "first `.select(*, up: v - prev(v))`, then `.where(up > 5)`", "`prev` sees only what `where` let pass");
+        report(c->front, W035, op->name.at, "compute the value before filtering: `.select(*, up: v - prev(v)).where(up > 5)`", "`prev` here refers to the previous event that passed `.where`, not to the previous input");
     if (is_op(op, OP_ID_WHERE) || is_op(op, OP_ID_FILTER)) state->has_chosen_by_prev |= has_prev;
 }
 
-/* ---- names that lead nowhere ----------------------------------------------------------------------------------------- */
+/* ---- Names that are out of scope ---- */
 const struct part_list *check_found_by(const struct checker *c, const struct step *step)
 {
     const struct part_list *parts = step->stream == PROGRAM_NONE ? NULL : &c->infos[step->stream].parts;
     return parts != NULL && parts->count > 0 ? parts : NULL;
 }
-/* true: it is, and was reported */
+/* Warns and returns true if `name` is a .lookup row that is no longer accessible after a sequence or join. */
 static bool check_is_left_behind(struct checker *c, const struct part_list *found, struct name name)
 {
     for (uint32_t i = 0; found != NULL && i < found->count; i++) {
         if (!text_equal(found->items[i].name, name.text)) continue;
-        report(c->front, W035, name.at, front_format(c->front, "take it along in the stream before: `.emit(*, x: %.*s.x)`", TEXT_ARGS(name.text)),
-               "what `.lookup` found of `%.*s` does not go along into sequences and joins", TEXT_ARGS(name.text));
+        report(c->front, W035, name.at, front_format(c->front, "copy the field in the upstream stream: `.emit(*, x: %.*s.x)`", TEXT_ARGS(name.text)),
+               "the `.lookup` result `%.*s` is not available in sequences and joins", TEXT_ARGS(name.text));
         return true;
     }
     return false;
@@ -134,30 +137,30 @@ static bool is_table(const struct checker *c, struct text name)
     }
     return false;
 }
-/* Else it may be made of events, and have them as fields. */
+/* True if the current event is an unmodified input. A built event may contain other events as fields. */
 static bool is_original(const struct checker *c, const struct scope *scope)
 {
     for (uint32_t i = 0; scope->roots != NULL && i < c->type_ids.count / 64 + 1; i++)
         if (scope->roots[i] != 0) return true;
     return false;
 }
-/* `X.f`, where X is neither a part of the event nor anything else that is known: it is read as a field. */
+/* Warns about `X.f` where X names a stream that is not in scope. X would be read as a field of the current event. */
 static void check_other_stream(struct checker *c, const struct scope *scope, const struct expr *first)
 {
     enum vpl_kind kind;
     bool is_stream = first->kind == EXPR_NAME && (check_stream_index(c, first->name) != PROGRAM_NONE || map_get(&c->sourced, first->name) != NULL);
     if (!is_stream || map_get(&c->globals, first->name) != NULL || check_part_called(c, scope, first->name) != NULL) return;
     if (scope->kind == SCOPE_FUNCTION && is_table(c, first->name))
-        report(c->front, W035, first->at, front_format(c->front, "give it to the function: `f(%.*s.x)`", TEXT_ARGS(first->name)),
-               "functions do not see what `.lookup` found of `%.*s`", TEXT_ARGS(first->name));
+        report(c->front, W035, first->at, front_format(c->front, "pass the value as an argument: `f(%.*s.x)`", TEXT_ARGS(first->name)),
+               "the `.lookup` result `%.*s` is not available inside functions", TEXT_ARGS(first->name));
     if (scope->kind != SCOPE_STREAM || (scope->shape != NULL && shape_get(scope->shape, first->name, &kind))) return;
     for (uint32_t i = 0; i < scope->parts.count; i++)
         if (check_is_left_behind(c, scope->parts.items[i].found, (struct name){ .text = first->name, .at = first->at })) return;
     if (check_text_in(&scope->qualifiers, first->name) || !is_original(c, scope)) return;
-    report(c->front, W035, first->at, front_format(c->front, "`.lookup(%.*s, id: id)` or a join", TEXT_ARGS(first->name)),
-           "`%.*s` is another stream, and no part of this event", TEXT_ARGS(first->name));
+    report(c->front, W035, first->at, front_format(c->front, "use `.lookup(%.*s, id: id)` or a join to read its fields", TEXT_ARGS(first->name)),
+           "`%.*s` is a different stream and is not available in this event", TEXT_ARGS(first->name));
 }
-/* In `merge(A, B)` every event is read by both names. */
+/* True if `name` is the alias, source or root type of a merge branch. */
 static bool is_called(struct checker *c, const struct step *branch, struct text name)
 {
     if (text_equal(branch->alias.text, name) || text_equal(branch->source.text, name)) return true;
@@ -166,26 +169,27 @@ static bool is_called(struct checker *c, const struct step *branch, struct text 
     check_add_roots(c, &roots, branch);
     return id > 0 && (roots[(id - 1) / 64] >> ((id - 1) % 64) & 1) != 0;
 }
+/* After `merge(A, B)`, both `A.x` and `B.x` read field x of every event. Warns about such a qualifier. */
 static void check_merged_name(struct checker *c, const struct stream_decl *merge, const struct expr *first, struct name field)
 {
     for (uint32_t i = 0; i < merge->branches.count; i++) {
         const struct step *branch = &merge->branches.items[i];
         if (is_called(c, branch, first->name)) continue;
         struct text other = branch->alias.text.length > 0 ? branch->alias.text : branch->source.text;
-        report(c->front, W035, first->at, front_format(c->front, "tell them apart before the merge: `.emit(a: %.*s)`", TEXT_ARGS(field.text)),
-               "`%.*s.%.*s` is `%.*s` of every event here, also of `%.*s`", TEXT_ARGS(first->name), TEXT_ARGS(field.text), TEXT_ARGS(field.text),
+        report(c->front, W035, first->at, front_format(c->front, "give the fields different names before the merge: `.emit(a: %.*s)`", TEXT_ARGS(field.text)),
+               "`%.*s.%.*s` reads `%.*s` from every merged event, including those from `%.*s`", TEXT_ARGS(first->name), TEXT_ARGS(field.text), TEXT_ARGS(field.text),
                TEXT_ARGS(other));
         return;
     }
 }
-/* Arguments go by their places. */
+/* Function arguments are positional. Warns if an argument's name differs from the parameter at its position. */
 void check_named_arguments(struct checker *c)
 {
     for (uint32_t i = 0; i < c->ast->named_args.count; i++) {
         const struct named_arg *arg = &c->ast->named_args.items[i];
         const struct fn_decl *function = map_get(&c->functions, arg->call->name);
         bool is_its_own = function != NULL && arg->place < function->params.count && text_equal(function->params.items[arg->place].name.text, arg->name.text);
-        if (!is_its_own) report(c->front, W020, arg->name.at, "arguments go by their places", "parameter `%.*s` is ignored", TEXT_ARGS(arg->name.text));
+        if (!is_its_own) report(c->front, W020, arg->name.at, "function arguments are matched by position", "argument name `%.*s` is ignored", TEXT_ARGS(arg->name.text));
     }
 }
 
@@ -204,7 +208,8 @@ static bool see_name(void *self, struct expr *expr)
     names->has_other |= !is_own && !is_part;
     return true;
 }
-/* `all B where b.id == a.id as b` compares events that were taken already: any B is taken. */
+/* Warns about a condition such as `all B where b.id == a.id as b`. It compares only events that already matched, so it
+ * does not filter the incoming B. */
 void check_loop_condition(struct checker *c, const struct scope *scope, const struct step *step)
 {
     struct expr *condition = step->where;
@@ -214,14 +219,14 @@ void check_loop_condition(struct checker *c, const struct scope *scope, const st
         struct loop_names names = { .scope = scope, .own = step->alias.text };
         expr_visit(part, see_name, &names);
         if (names.has_own && !names.has_other)
-            report(c->front, W035, part->at, "a bare name is the field of the event that comes: `id == a.id`",
-                   "`%.*s` is the event that the loop took last: this says nothing of the one that comes", TEXT_ARGS(step->alias.text));
+            report(c->front, W035, part->at, "use an unqualified name to read the incoming event: `id == a.id`",
+                   "this condition does not test the incoming event, because `%.*s` is the previous event matched by this step", TEXT_ARGS(step->alias.text));
     }
 }
 
 /* ==== expressions =================================================================================================== */
 
-/* ---- calls: functions of the program hide built-ins; names and numbers of arguments --------------------------------- */
+/* ---- Function calls ---- */
 struct builtin_info {
     const char *name;
     enum builtin builtin;
@@ -270,14 +275,14 @@ static void wrong_count(struct checker *c, const struct expr *call, uint32_t min
 {
     const char *takes = min == max ? front_format(c->front, "%u", min)
         : max == UINT32_MAX ? front_format(c->front, "at least %u", min) : front_format(c->front, "%u to %u", min, max);
-    report(c->front, E051, call->at, signature, "`%.*s` takes %s argument%s, given %u", TEXT_ARGS(call->name), takes,
+    report(c->front, E051, call->at, front_format(c->front, "usage: %s", signature), "`%.*s` takes %s argument%s, but the call has %u", TEXT_ARGS(call->name), takes,
            min == 1 && max == 1 ? "" : "s", call->operands.count);
 }
 
-/* E052 */
+/* Reports a call to an event-emitting function outside .process. */
 static void check_emits(struct checker *c, const struct fn_decl *function, struct position at)
 {
-    report(c->front, E052, at, front_format(c->front, "`.process(%s)`", signature_of(c, function)), "`%.*s` emits events",
+    report(c->front, E052, at, front_format(c->front, "write `.process(%s)`", signature_of(c, function)), "`%.*s` emits events, so it must be called through `.process`",
            TEXT_ARGS(function->name.text));
 }
 
@@ -304,11 +309,11 @@ static void unknown_function(struct checker *c, const struct expr *call)
     struct suggest suggest = suggest_start(c->front, call->name);
     for (uint32_t i = 0; i < ARRAY_COUNT(names); i++) suggest_offer(&suggest, text_of(names[i].name));
     check_suggest_keys(&suggest, &c->functions);
-    const char *habit = suggest_habit(HABIT_FUNCTION, call->name), *meant = habit != NULL ? habit : check_aggregate_hint(c, call->name);
-    report(c->front, E050, call->at, meant != NULL ? meant : suggest_hint(c->front, &suggest, NULL), "no function `%.*s`", TEXT_ARGS(call->name));
+    const char *habit = suggest_habit(FOREIGN_FUNCTION, call->name), *meant = habit != NULL ? habit : check_aggregate_hint(c, call->name);
+    report(c->front, E050, call->at, meant != NULL ? meant : suggest_hint(c->front, &suggest, NULL), "unknown function `%.*s`", TEXT_ARGS(call->name));
 }
 
-/* A zone that is no offset would make every time null. */
+/* Rejects a constant time zone that is not a UTC offset, because the call would always return null. */
 static void check_zone(struct checker *c, const struct expr *call)
 {
     struct constant zone;
@@ -316,14 +321,14 @@ static void check_zone(struct checker *c, const struct expr *call)
     bool has_zone = call->builtin == BUILTIN_TIMESTAMP || call->builtin == BUILTIN_HOUR || call->builtin == BUILTIN_WEEKDAY || call->builtin == BUILTIN_DATE;
     if (!has_zone || call->operands.count != 2 || !check_constant(c, call->operands.items[1], &zone)) return;
     if (zone.kind == CONSTANT_STRING && clock_parse_zone(zone.string, &zone_ms) == 0) return;
-    report(c->front, E034, call->operands.items[1]->at, "how far it is ahead of UTC: \"+02:00\"", "bad value for the zone of `%.*s`", TEXT_ARGS(call->name));
+    report(c->front, E034, call->operands.items[1]->at, "expected a UTC offset, such as \"+02:00\"", "invalid time zone for `%.*s`", TEXT_ARGS(call->name));
 }
 
 static void check_reading_input(struct checker *c, struct scope *scope, const struct expr *call)
 {
     if (call->builtin != BUILTIN_NOW && call->builtin != BUILTIN_EVENT_TIME && call->builtin != BUILTIN_TOPIC) return;
     if (scope->kind == SCOPE_GLOBAL)
-        report(c->front, E041, call->at, NULL, "a global cannot read `%.*s()`", TEXT_ARGS(call->name));
+        report(c->front, E041, call->at, NULL, "a global cannot call `%.*s()`", TEXT_ARGS(call->name));
     if (scope->function != NULL && scope->function->reads == NULL)
         scope->function->reads = front_format(c->front, "%.*s()", TEXT_ARGS(call->name));
 }
@@ -333,6 +338,7 @@ bool check_is_function(const struct checker *c, struct text name)
     return map_get(&c->functions, name) != NULL || find_builtin(name) != NULL;
 }
 
+/* Checks a call and returns its result type. A user-defined function shadows a built-in with the same name. */
 static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct expr *call)
 {
     if (check_aggregate_call(c, scope, call)) return KIND_UNKNOWN;
@@ -363,14 +369,14 @@ static const struct local *find_local(const struct scope *scope, struct text nam
     return NULL;
 }
 
-/* For `a_x`: the field may be written `a.x`. What was looked up is not read by bare names. */
+/* Suggests a qualified name for an unknown field: `Table.x` if a .lookup row has the field `x`, or `a.x` for `a_x`. */
 static const char *qualified_hint(struct checker *c, const struct scope *scope, struct text name)
 {
     for (uint32_t i = 0; i < scope->parts.count; i++) {
         const struct part *part = &scope->parts.items[i];
         enum vpl_kind kind;
         if (part->is_looked_up && part->shape != NULL && shape_get(part->shape, name, &kind))
-            return front_format(c->front, "`%.*s.%.*s`", TEXT_ARGS(part->name), TEXT_ARGS(name));
+            return front_format(c->front, "write `%.*s.%.*s` to read it from the lookup table", TEXT_ARGS(part->name), TEXT_ARGS(name));
     }
     for (uint32_t i = 0; i < scope->qualifiers.count; i++) {
         struct text q = scope->qualifiers.items[i];
@@ -392,7 +398,7 @@ enum vpl_kind check_field(struct checker *c, const struct scope *scope, struct n
         check_suggest_keys(&suggest, &scope->shape->fields);
         hint = suggest_hint(c->front, &suggest, NULL);
     }
-    report(c->front, W013, name.at, hint, "event %.*s has no field `%.*s`", TEXT_ARGS(scope->shape->event), TEXT_ARGS(name.text));
+    report(c->front, W013, name.at, hint, "event `%.*s` has no field `%.*s`", TEXT_ARGS(scope->shape->event), TEXT_ARGS(name.text));
     return KIND_UNKNOWN;
 }
 
@@ -401,7 +407,7 @@ static void global_cannot_read(struct checker *c, struct position at, struct tex
     report(c->front, E041, at, NULL, "a global cannot read field `%.*s`", TEXT_ARGS(name));
 }
 
-/* Whatever it was called: at run time a part has one name. */
+/* Replaces the name with the part's canonical name, which is the only one that exists at run time. */
 static void resolve_part(const struct scope *scope, struct expr *name, const struct part *part)
 {
     name->name = part->name;
@@ -454,8 +460,8 @@ static enum vpl_kind check_name(struct checker *c, struct scope *scope, struct e
     expr->index = global->index;
     enum vpl_kind kind;
     if (scope->shape != NULL && shape_get(scope->shape, expr->name, &kind))
-        report(c->front, W012, expr->at, front_format(c->front, "`%.*s.%.*s`", TEXT_ARGS(scope->shape->event), TEXT_ARGS(expr->name)),
-               "global `%.*s` hides a field", TEXT_ARGS(expr->name));
+        report(c->front, W012, expr->at, front_format(c->front, "write `%.*s.%.*s` to read the field", TEXT_ARGS(scope->shape->event), TEXT_ARGS(expr->name)),
+               "global `%.*s` shadows a field with the same name", TEXT_ARGS(expr->name));
     return global->kind;
 }
 
@@ -495,7 +501,7 @@ static enum vpl_kind check_arithmetic(struct checker *c, struct chain_link link,
     bool is_possible;
     enum vpl_kind kind = kind_of_arithmetic(link.opcode, a, b, &is_possible);
     if (!is_possible)
-        report(c->front, E061, link.at, conversion_hint(a, b), "`%s %s %s` is never possible", kind_name(a), symbol_of(link.opcode),
+        report(c->front, E061, link.at, conversion_hint(a, b), "invalid operand types: `%s %s %s`", kind_name(a), symbol_of(link.opcode),
                kind_name(b));
     return kind;
 }
@@ -506,7 +512,7 @@ static void check_comparison(struct checker *c, struct chain_link link, enum vpl
     if (link.opcode == OP_IN || link.opcode == OP_NOT_IN) return;
     if (!is_equality) {
         if (!kind_can_order(a, b))
-            report(c->front, E061, link.at, conversion_hint(a, b), "`%s %s %s` is never possible", kind_name(a), symbol_of(link.opcode),
+            report(c->front, E061, link.at, conversion_hint(a, b), "invalid operand types: `%s %s %s`", kind_name(a), symbol_of(link.opcode),
                    kind_name(b));
         return;
     }
@@ -516,13 +522,14 @@ static void check_comparison(struct checker *c, struct chain_link link, enum vpl
                link.opcode == OP_EQUAL ? "false" : "true");
 }
 
-/* Devices send it as a text, and a text less a time is null. */
+/* Warns about arithmetic on `timestamp`. Devices often send that field as a string, which makes time arithmetic yield
+ * null. */
 static void check_timestamp_operands(struct checker *c, const struct expr *chain)
 {
     enum opcode opcode = chain->links.items[0].opcode;
     for (uint32_t i = 0; i < chain->operands.count && (opcode == OP_ADD || opcode == OP_SUBTRACT); i++)
         if (chain->operands.items[i]->kind == EXPR_NAME && chain->operands.items[i]->resolved == RESOLVED_TIMESTAMP)
-            report(c->front, W034, chain->operands.items[i]->at, NULL, "`timestamp` is the member of the message, if it has one: perhaps a text");
+            report(c->front, W034, chain->operands.items[i]->at, NULL, "`timestamp` reads the payload field of that name if there is one, and it may be a string");
 }
 
 static enum vpl_kind check_chain(struct checker *c, struct scope *scope, struct expr *expr)
@@ -534,7 +541,7 @@ static enum vpl_kind check_chain(struct checker *c, struct scope *scope, struct 
     enum opcode opcode = expr->links.items[0].opcode;
     for (uint32_t i = 0; i < count && (opcode == OP_AND || opcode == OP_OR); i++)
         if (kinds[i] != KIND_UNKNOWN && kinds[i] != KIND_BOOL)
-            report(c->front, W035, expr->operands.items[i]->at, "one of several values: `x in [1, 2]`", "operand of kind %s is never true",
+            report(c->front, W035, expr->operands.items[i]->at, "to test for one of several values, write `x in [1, 2]`", "operand of type %s is never true",
                    kind_name(kinds[i]));
     if (opcode == OP_AND || opcode == OP_OR) return KIND_BOOL;
     if (opcode >= OP_EQUAL && opcode <= OP_NOT_IN) {
@@ -558,14 +565,14 @@ static enum vpl_kind check_unary(struct checker *c, struct scope *scope, struct 
     if (expr->opcode == OP_NOT) return KIND_BOOL;
     bool is_minus = expr->opcode == OP_NEGATE;
     if (kind == KIND_UNKNOWN || kind == KIND_NUMBER || (is_minus && kind == KIND_DURATION)) return kind;
-    report(c->front, E061, expr->at, conversion_hint(kind, KIND_NUMBER), "`%s %s` is never possible", is_minus ? "-" : "~",
+    report(c->front, E061, expr->at, conversion_hint(kind, KIND_NUMBER), "invalid operand type: `%s %s`", is_minus ? "-" : "~",
            kind_name(kind));
     return KIND_UNKNOWN;
 }
 
 /* ---- access --------------------------------------------------------------------------------------------------------- */
 
-/* `R["switch:0"]`, where R is no field: the member of that name, as R.f is f. */
+/* Converts a string index on an event name, such as `R["switch:0"]`, to a field access like `R.f`. */
 static bool read_quoted_member(struct suffix *first)
 {
     if (first->kind != SUFFIX_INDEX || first->from->kind != EXPR_LITERAL || first->from->literal.kind != CONSTANT_STRING) return false;
@@ -587,13 +594,13 @@ static enum vpl_kind kind_behind(struct checker *c, struct scope *scope, const s
     if (suffix->from != NULL) check_expr(c, scope, suffix->from);
     if (suffix->to != NULL) check_expr(c, scope, suffix->to);
     if (suffix->kind == SUFFIX_MEMBER && kind != KIND_UNKNOWN && kind != KIND_MAP && kind != KIND_NULL)
-        report(c->front, W035, suffix->name.at, kind == KIND_TIMESTAMP ? "`hour(t)`, `weekday(t)`, `date(t)`" : NULL, "a %s has no member `%.*s`",
+        report(c->front, W035, suffix->name.at, kind == KIND_TIMESTAMP ? "use `hour(t)`, `weekday(t)` or `date(t)`" : NULL, "a value of type %s has no field `%.*s`",
                kind_name(kind), TEXT_ARGS(suffix->name.text));
     if (suffix->kind == SUFFIX_SLICE) return kind == KIND_STRING || kind == KIND_ARRAY ? kind : KIND_UNKNOWN;
     return suffix->kind == SUFFIX_INDEX && kind == KIND_STRING ? KIND_STRING : KIND_UNKNOWN;
 }
 
-/* `a.x`, where `a` is an event that belongs to the current one. */
+/* Returns the part that `first` names, such as the `a` in `a.x`, or NULL. */
 static const struct part *part_of(struct checker *c, const struct scope *scope, const struct expr *first)
 {
     if (first->kind != EXPR_NAME || scope->parts.count == 0 || map_get(&c->globals, first->name) != NULL) return NULL;
@@ -636,9 +643,10 @@ static enum vpl_kind check_access(struct checker *c, struct scope *scope, struct
     return kind;
 }
 
-/* ---- the rest ------------------------------------------------------------------------------------------------------- */
+/* ---- Other expressions ---- */
 
-/* An operand that may be a whole event: `len(b)`, `b is null`. In the condition of a step it is so if the event has no such field. */
+/* Checks an operand that may name a whole event, as in `len(b)` or `b is null`. In a step condition, a field of the
+ * incoming event with that name takes precedence. */
 static enum vpl_kind check_operand(struct checker *c, struct scope *scope, struct expr *expr)
 {
     enum vpl_kind kind;
@@ -655,11 +663,12 @@ static void check_operands(struct checker *c, struct scope *scope, struct expr *
     for (uint32_t i = 0; i < expr->operands.count; i++) check_operand(c, scope, expr->operands.items[i]);
 }
 
-/* `"${x} is hot"` means something in topics only; a global may become one. */
+/* Warns about `${x}` in a string, since only topics expand placeholders. Globals are exempt because they may be used as
+ * topics. */
 static enum vpl_kind check_literal(struct checker *c, const struct scope *scope, const struct expr *expr)
 {
     if (expr->literal.kind == CONSTANT_STRING && scope->kind != SCOPE_GLOBAL && check_has_field(expr->literal.string, "${"))
-        report(c->front, W019, expr->at, "`format(\"{} is hot\", x)`", "`${...}` is kept as it is: only topics take fields");
+        report(c->front, W019, expr->at, "use `format(\"{} is hot\", x)` to build a string", "`${...}` is only expanded in topics and is treated as literal text here");
     return kind_of_constant(expr->literal.kind);
 }
 
@@ -694,9 +703,9 @@ enum vpl_kind check_expr(struct checker *c, struct scope *scope, struct expr *ex
 void check_condition(struct checker *c, struct scope *scope, struct expr *expr)
 {
     enum vpl_kind kind = check_expr(c, scope, expr);
-    const char *hint = expr->kind == EXPR_RANGE ? "a range stands in parentheses: `x in (1..5)`" : NULL;
+    const char *hint = expr->kind == EXPR_RANGE ? "put the range in parentheses: `x in (1..5)`" : NULL;
     if (kind != KIND_UNKNOWN && kind != KIND_BOOL)
-        report(c->front, E060, expr->at, hint, "condition is of kind %s, never true", kind_name(kind));
+        report(c->front, E060, expr->at, hint, "condition must be a bool, but has type %s", kind_name(kind));
 }
 
 bool check_constant(const struct checker *c, const struct expr *expr, struct constant *out)
@@ -722,7 +731,8 @@ bool check_fold(const struct checker *c, struct expr *expr, struct constant *out
 }
 
 /* ==== globals and functions ========================================================================================= */
-/* Globals in source order, then functions: locals get their slots here, and what may be assigned is decided. */
+/* Globals are checked in source order, before functions. These checks also allocate local slots and validate
+ * assignments. */
 
 /* ---- globals -------------------------------------------------------------------------------------------------------- */
 
@@ -734,7 +744,7 @@ static void check_assignment(struct checker *c, const struct global_decl *global
         report(c->front, E040, global->name.at, suggest_hint(c->front, &suggest, "declare it with `var`"), "`%.*s` is not declared",
                TEXT_ARGS(global->name.text));
     } else if (!info->decl->is_var || !info->is_loaded) {
-        report(c->front, E040, global->name.at, info->decl->is_var ? "assign it behind its declaration" : NULL, "`%.*s` is constant",
+        report(c->front, E040, global->name.at, info->decl->is_var ? "move the assignment after the declaration" : NULL, "cannot assign to `%.*s`",
                TEXT_ARGS(global->name.text));
     }
 }
@@ -756,7 +766,7 @@ void check_globals(struct checker *c)
     }
 }
 
-/* True if one of the functions that this one calls has told it something new. */
+/* Copies the effects of the called functions to `function`. Returns true if anything changed. */
 static bool learn_from_calls(struct fn_decl *function)
 {
     bool has_read = function->reads != NULL, had_emit = function->has_emit, had_share = function->other_share != NULL;
@@ -766,12 +776,12 @@ static bool learn_from_calls(struct fn_decl *function)
         function->has_emit |= called->has_emit;
         if (function->other_share != NULL || called->other_share == NULL) continue;
         function->other_share = called->other_share;
-        function->other_share_param = PROGRAM_NONE;         /* what the parameter of another function is given is not followed */
+        function->other_share_param = PROGRAM_NONE; /* Arguments are not tracked through nested calls. */
     }
     return has_read != (function->reads != NULL) || had_emit != function->has_emit || had_share != (function->other_share != NULL);
 }
 
-/* What a function reads and emits it also does through those it calls: repeated until nothing changes. */
+/* Propagates event reads and emits from callees to their callers until a fixed point is reached. */
 static void spread_effects(struct checker *c)
 {
     bool has_changed = true;
@@ -787,7 +797,7 @@ static void check_global_calls(struct checker *c)
         struct global_call call = c->global_calls.items[i];
         if (call.function->has_emit) check_emits(c, call.function, call.at);
         if (call.function->reads != NULL)
-            report(c->front, E041, call.at, NULL, "a global cannot read field `%s`, as `%.*s` does", call.function->reads,
+            report(c->front, E041, call.at, NULL, "a global cannot read `%s` from an event, but the function `%.*s` does", call.function->reads,
                    TEXT_ARGS(call.function->name.text));
     }
 }
@@ -817,11 +827,11 @@ static void check_local_assignment(struct checker *c, struct scope *scope, struc
         const struct local *local = &scope->locals.items[i - 1];
         if (!text_equal(local->name.text, stmt->name.text)) continue;
         stmt->slot = local->slot;
-        if (!local->is_assignable) report(c->front, E040, stmt->at, NULL, "`%.*s` is constant", TEXT_ARGS(stmt->name.text));
+        if (!local->is_assignable) report(c->front, E040, stmt->at, NULL, "cannot assign to constant `%.*s`", TEXT_ARGS(stmt->name.text));
         return;
     }
     if (map_get(&c->globals, stmt->name.text) != NULL)
-        report(c->front, E040, stmt->at, "only a `var` inside this function can be assigned", "`%.*s` is constant",
+        report(c->front, E040, stmt->at, "only a `var` inside this function can be assigned", "cannot assign to global `%.*s` inside a function",
                TEXT_ARGS(stmt->name.text));
     else
         report(c->front, E040, stmt->at, NULL, "`%.*s` is not declared", TEXT_ARGS(stmt->name.text));

@@ -1,4 +1,5 @@
-/* Sequences (9): all their spellings become lists of steps and negations, and each condition learns which events it can see. */
+/* Checks sequences, joins and lookups. All sequence syntaxes (`->`, sequence() and named patterns) are normalized to
+ * lists of steps and negations. A run is a partial match in progress. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
@@ -22,7 +23,7 @@ static void add_part(struct checker *c, struct scope *scope, const struct step *
     if (part.name.length > 0) PUSH(c->front, &scope->parts, part);
 }
 
-/* Of the event that the step is offered: a bare name is its field. */
+/* Checks the condition of a step. Unqualified names refer to fields of the incoming event. */
 static void check_step_condition(struct checker *c, struct scope *scope, const struct step *step)
 {
     if (step->where == NULL) return;
@@ -41,7 +42,8 @@ static void check_conditions(struct checker *c, struct match *match)
         const struct step *step = &match->steps.items[i].step;
         if (step->alias.text.length > 0 && check_find_part(&scope, step->alias.text) != NULL)
             report(c->front, E009, step->alias.at, NULL, "`%.*s` appears twice in this list", TEXT_ARGS(step->alias.text));
-        if (program_loop_is_open(step->loop)) add_part(c, &scope, step);        /* its own name is the event that it took last */
+        /* A repeated step can use its own alias to read the last event that it matched. */
+        if (program_loop_is_open(step->loop)) add_part(c, &scope, step);
         check_step_condition(c, &scope, step);
         if (!program_loop_is_open(step->loop)) add_part(c, &scope, step);
         for (uint32_t j = 0; j < match->negations.count; j++)
@@ -51,8 +53,8 @@ static void check_conditions(struct checker *c, struct match *match)
         if (match->negations.items[j].active == UINT32_MAX) check_step_condition(c, &scope, &match->negations.items[j].step);
 }
 
-/* A negation that takes every event the step behind it waits for ends the run before that step is asked (9.2). With a condition it may let
- * some through, and an absence, which has no step behind it, is a match. */
+/* Warns if an unconditional negation has the same source as the following step. Negations are tested first, so that
+ * step can never match. A trailing negation has no following step and is not affected. */
 static void check_negations(struct checker *c, const struct match *match)
 {
     for (uint32_t i = 0; i < match->negations.count; i++) {
@@ -60,37 +62,38 @@ static void check_negations(struct checker *c, const struct match *match)
         for (uint32_t j = 0; negation->step.where == NULL && j + 1 < match->steps.count; j++) {
             bool is_in_front = negation->active == UINT32_C(1) << j || negation->active == UINT32_MAX;
             if (!is_in_front || !text_equal(negation->step.source.text, match->steps.items[j + 1].step.source.text)) continue;
-            report(c->front, W027, negation->step.source.at, NULL, "the negation takes every `%.*s` from the step behind it: no match ever",
+            report(c->front, W027, negation->step.source.at, NULL, "this sequence can never match, because every `%.*s` triggers the negation before the next step can match it",
                    TEXT_ARGS(negation->step.source.text));
         }
     }
 }
 
-/* An absence has to end; a sequence without time limit keeps its runs. */
+/* A trailing negation requires a time limit. Other sequences without a limit get a warning, because their runs never
+ * expire. */
 static void check_limits(struct checker *c, const struct match *match, struct position at)
 {
     bool has_limit = false;
     for (uint32_t i = 0; i < match->steps.count; i++) has_limit |= match->steps.items[i].within > 0 || match->steps.items[i].since_previous > 0;
     if (match->absence != NULL && match->steps.items[match->steps.count - 1].within == 0)
-        report(c->front, E024, match->absence->at, NULL, "absence needs `within`");
-    else if (!has_limit && match->steps.count > 1) report(c->front, W016, at, NULL, "no `within`: runs live until the limit");
+        report(c->front, E024, match->absence->at, NULL, "a sequence that ends with a negation requires a time limit");
+    else if (!has_limit && match->steps.count > 1) report(c->front, W016, at, NULL, "sequence has no time limit, so partial matches accumulate until the state limit is reached");
 }
 
-/* ---- one list for all spellings ------------------------------------------------------------------------------------- */
+/* ---- Normalizing sequences ---- */
 
 static void add_step(struct checker *c, struct match *match, const struct step *step)
 {
     struct match_step next = { .step = *step };
     next.step.stream = check_stream_index(c, step->source.text);
     if (match->steps.count == LIMIT_VPL_STEPS_MAX) {
-        report(c->front, E094, step->source.at, front_format(c->front, "at most %u", LIMIT_VPL_STEPS_MAX), "program exceeds limit: steps");
+        report(c->front, E094, step->source.at, front_format(c->front, "the limit is %u", LIMIT_VPL_STEPS_MAX), "too many steps in this sequence");
         return;
     }
     if (step->within != NULL) check_duration(c, step->within, &next.since_previous);
     PUSH(c->front, &match->steps, next);
 }
 
-/* Active as long as the step before it is the last one. */
+/* Adds a negation that applies while the preceding step is the last one matched. */
 static void add_negation(struct checker *c, struct match *match, const struct step *step)
 {
     struct match_negation negation = { .step = *step, .active = UINT32_C(1) << (match->steps.count - 1) };
@@ -98,7 +101,7 @@ static void add_negation(struct checker *c, struct match *match, const struct st
     PUSH(c->front, &match->negations, negation);
 }
 
-/* A step without alias is called by its type or stream if no other one has that name. */
+/* Names each step without an alias after its source, unless another step has that name. */
 static void name_steps(struct match *match)
 {
     for (uint32_t i = 0; i < match->steps.count; i++) {
@@ -112,18 +115,19 @@ static void name_steps(struct match *match)
     }
 }
 
-/* The first step is required; alone, and without waiting for anything, a loop is one event at a time. */
+/* Makes the first step mandatory. A repeated step that is the only step and has no trailing negation matches one event
+ * at a time. */
 static void finish_first(struct checker *c, struct match *match)
 {
     struct step *first = &match->steps.items[0].step;
     if (program_loop_is_optional(first->loop)) {
-        report(c->front, W025, first->source.at, NULL, "a first step is always required");
+        report(c->front, W025, first->source.at, NULL, "the first step of a sequence cannot be optional and is treated as required");
         first->loop = first->loop == PROGRAM_LOOP_ANY ? PROGRAM_LOOP_MANY : PROGRAM_LOOP_NONE;
     }
     if (match->steps.count == 1 && match->absence == NULL) first->loop = PROGRAM_LOOP_NONE;
 }
 
-/* An absence begins when nothing more is required, whatever may still come. */
+/* Activates a trailing negation as soon as all required steps have matched, even if optional steps remain. */
 static void finish_absence(struct match *match)
 {
     uint32_t last = match->steps.count - 1, complete = UINT32_C(1) << last;
@@ -163,7 +167,8 @@ static bool has_steps_behind(const struct stream_decl *stream, uint32_t index)
     return index < stream->ops.count;
 }
 
-/* Behind the last step `.not` holds from the first event on, and `-> not` is an absence, as is `.not` behind an only step. */
+/* Adds a negation from an operator chain. After the last step, `-> not` waits for the absence of an event, whereas
+ * `.not` applies to the whole sequence. In a one-step sequence, `.not` also waits for an absence. */
 static void add_chain_negation(struct checker *c, struct match *match, const struct stream_decl *stream, uint32_t index)
 {
     const struct op *op = &stream->ops.items[index];
@@ -184,7 +189,8 @@ static bool is_rebuilding(const struct op *op)
     return is_call(op, OP_ID_SELECT) || is_call(op, OP_ID_EMIT) || is_call(op, OP_ID_AGGREGATE) || is_call(op, OP_ID_PROCESS);
 }
 
-/* The key is that of all events of the sequence, wherever it stands, unless that is behind an operator that makes other events. */
+/* Uses the first .partition_by as the key of the whole sequence, unless it follows an operator that builds new
+ * events. */
 static void find_key(struct checker *c, struct stream_decl *stream)
 {
     for (uint32_t i = 0; i < stream->ops.count && !is_rebuilding(&stream->ops.items[i]); i++) {
@@ -200,14 +206,14 @@ static void build_chain(struct checker *c, struct stream_decl *stream)
 {
     struct match *match = new_match(c);
     if (stream->source == SOURCE_STEP) add_step(c, match, &stream->step);
-    stream->step.where = NULL;                              /* it is that of the step */
+    stream->step.where = NULL; /* The condition now belongs to the first step. */
     for (uint32_t i = 0; i < stream->branches.count; i++) add_step(c, match, &stream->branches.items[i]);
-    if (match->steps.count == 0) return;                    /* sequence(...) whose steps could not be read, as the parser has said */
+    if (match->steps.count == 0) return; /* The parser already reported a syntax error in sequence(...). */
     for (uint32_t i = 0; i < stream->ops.count; i++) {
         struct op *op = &stream->ops.items[i];
         bool is_not = is_call(op, OP_ID_NOT) || (op->kind == OP_KIND_ARROW && op->step.is_negated), is_within = is_call(op, OP_ID_WITHIN);
         if (is_step(op) && i > 0 && !op[-1].is_of_match && !is_call(&op[-1], OP_ID_PARTITION_BY))
-            report(c->front, W011, op[-1].name.at, NULL, "operator between steps applies to the match");
+            report(c->front, W011, op[-1].name.at, NULL, "an operator between sequence steps applies to the completed match, not to the preceding step");
         if (is_step(op)) add_step(c, match, &op->step);
         else if (is_not) add_chain_negation(c, match, stream, i);
         else if (is_within) add_within(c, op, &match->steps.items[match->steps.count - 1].within);
@@ -227,7 +233,7 @@ static struct match *seq_of(struct checker *c, const struct pattern *pattern)
         if (!step->is_negated) {
             add_step(c, match, step);
             match->absence = NULL;
-        } else if (match->steps.count > 0) {                /* else E025 */
+        } else if (match->steps.count > 0) { /* The parser already reported a leading NOT (E025). */
             add_negation(c, match, step);
             match->absence = &step->source;
         }
@@ -238,7 +244,7 @@ static struct match *seq_of(struct checker *c, const struct pattern *pattern)
     return match;
 }
 
-/* Both in any order: the steps of the second one are groups of their own. */
+/* Combines the two operands of AND. Their steps stay in separate groups, so they can match in any order. */
 static struct match *both(struct checker *c, const struct match *a, const struct match *b)
 {
     struct match *match = new_match(c);
@@ -259,11 +265,11 @@ static struct match *both(struct checker *c, const struct match *a, const struct
 static bool can_join(struct checker *c, const struct pattern *pattern, const struct match *a, const struct match *b)
 {
     const struct name *absence = a->absence != NULL ? a->absence : b->absence;
-    if (absence != NULL) report(c->front, E025, absence->at, "an absence has no second operand", "misplaced `NOT`");
+    if (absence != NULL) report(c->front, E025, absence->at, "move that sequence to a separate pattern", "a sequence that ends with `NOT` cannot be an operand of `AND`");
     else if (a->steps.count + b->steps.count > LIMIT_VPL_STEPS_MAX)
-        report(c->front, E094, pattern->at, front_format(c->front, "at most %u", LIMIT_VPL_STEPS_MAX), "program exceeds limit: steps");
+        report(c->front, E094, pattern->at, front_format(c->front, "the limit is %u", LIMIT_VPL_STEPS_MAX), "too many steps in this sequence");
     else if (a->groups.count + b->groups.count > PROGRAM_GROUPS_MAX)
-        report(c->front, E094, pattern->at, front_format(c->front, "at most %u", PROGRAM_GROUPS_MAX), "program exceeds limit: operands of `AND`");
+        report(c->front, E094, pattern->at, front_format(c->front, "the limit is %u", PROGRAM_GROUPS_MAX), "too many operands of `AND`");
     else return true;
     return false;
 }
@@ -296,7 +302,8 @@ static void limit_steps(struct match *match, int64_t within)
     }
 }
 
-/* Each use has steps of its own: names of streams mean something else in the stream of that name, and it may have a shorter limit. */
+/* Copies a pattern's steps into a stream. Each stream needs its own copy, because it may shorten the time limit and
+ * because source names are resolved per stream. */
 static void use_pattern(struct checker *c, struct stream_decl *stream, const struct pattern_decl *pattern)
 {
     int64_t within = 0;
@@ -306,7 +313,7 @@ static void use_pattern(struct checker *c, struct stream_decl *stream, const str
         op->is_of_match |= is_within || is_misplaced;
         if (is_within) add_within(c, op, &within);
         else if (is_misplaced)
-            report(c->front, E023, op->name.at, "put it into the pattern, or give that a stream of its own", "`%s` cannot be used here",
+            report(c->front, E023, op->name.at, "move it into the pattern, or apply it in a second stream that reads from this one", "`%s` cannot be applied to a named pattern",
                    op->kind == OP_KIND_ARROW ? "->" : op->info->name);
     }
     for (uint32_t i = 0; i < pattern->matches.count; i++) {
@@ -323,7 +330,7 @@ static void use_pattern(struct checker *c, struct stream_decl *stream, const str
     if (stream->match_key == NULL) stream->match_key = pattern->key;
 }
 
-/* ---- what a stream is made of ---------------------------------------------------------------------------------------- */
+/* ---- Finding the sequences and sources of a stream ---- */
 
 static bool is_chain(const struct stream_decl *stream)
 {
@@ -365,8 +372,8 @@ void check_patterns(struct checker *c)
         if (pattern->within != NULL) check_duration(c, pattern->within, &within);
         pattern->matches = alternatives_of(c, pattern->root);
         if (pattern->matches.count > PROGRAM_ALTERNATIVES_MAX) {
-            report(c->front, E094, pattern->name.at, front_format(c->front, "at most %u", PROGRAM_ALTERNATIVES_MAX),
-                   "program exceeds limit: alternatives of a pattern");
+            report(c->front, E094, pattern->name.at, front_format(c->front, "the limit is %u", PROGRAM_ALTERNATIVES_MAX),
+                   "too many alternatives in this pattern");
             pattern->matches.count = 0;
         }
         for (uint32_t j = 0; j < pattern->matches.count; j++) limit_steps(pattern->matches.items[j], within);
@@ -387,19 +394,21 @@ static bool see_part(void *self, struct expr *expr)
     return true;
 }
 
-/* Runs do not wait for events that such a condition would let pass. */
+/* A .where after a sequence only discards completed matches. The run does not keep waiting for an event that satisfies
+ * it. */
 void check_match_where(struct checker *c, const struct scope *scope, struct expr *condition)
 {
     struct seen_parts seen = { .scope = scope };
     expr_visit(condition, see_part, &seen);
-    if (seen.has_two) report(c->front, W015, condition->at, NULL, "`where` filters finished matches");
+    if (seen.has_two) report(c->front, W015, condition->at, NULL, "`.where` after a sequence only filters completed matches");
 }
 
-/* ---- the start of a chain -------------------------------------------------------------------------------------------- */
+/* ---- Sequences as stream sources ---- */
 
 static void check_key(struct checker *c, const struct stream_decl *stream)
 {
-    struct scope scope = { .kind = SCOPE_STREAM };          /* of every event: `a.id` is the field `id` of each of them */
+    /* The key is evaluated on every event, so `a.id` means the field `id` of each one. */
+    struct scope scope = { .kind = SCOPE_STREAM };
     for (uint32_t i = 0; i < stream->steps.count; i++) check_add_step(c, &scope, stream->steps.items[i]);
     if (stream->match_key != NULL) check_expr(c, &scope, stream->match_key);
 }
@@ -410,7 +419,7 @@ static void add_visible(struct checker *c, struct scope *scope, const struct mat
         const struct step *step = &match->steps.items[i].step;
         struct part *known = check_find_part(scope, step->alias.text);
         if (known == NULL) add_part(c, scope, step);
-        else known->shape = NULL;                           /* it depends on the alternative */
+        else known->shape = NULL; /* The fields depend on which alternative matches. */
     }
 }
 
@@ -430,13 +439,13 @@ void check_begin_match(struct checker *c, struct stream_state *state)
     check_shared(c, state->key, stream->source_at, "->");
     state->is_built = true;
     if (!is_pattern) return;
-    check_add_step(c, &state->scope, &stream->step);        /* the match as a whole */
+    check_add_step(c, &state->scope, &stream->step); /* The pattern name refers to the whole match. */
     state->scope.roots = NULL;
     if (stream->step.where != NULL) check_condition(c, &state->scope, stream->step.where);
 }
 
 /* ==== joins and lookups ============================================================================================= */
-/* Events that belong to the current one: the sides of a join (8), and what .lookup finds (5.4). */
+/* The default join window. */
 
 #define JOIN_MS 60000
 
@@ -473,7 +482,7 @@ void check_add_part(struct checker *c, struct scope *scope, const struct part *p
 
 /* ---- keys of a join ------------------------------------------------------------------------------------------------- */
 
-/* The field of a side that the expression is as a whole; PROGRAM_NONE: something else. */
+/* Returns the index of the join side if `expr` is a plain field of that side, otherwise PROGRAM_NONE. */
 static uint32_t side_of(const struct scope *scope, const struct expr *expr)
 {
     if (expr->kind != EXPR_ACCESS || expr->operands.items[0]->kind != EXPR_NAME || expr->operands.items[0]->resolved != RESOLVED_FIELD) return PROGRAM_NONE;
@@ -484,7 +493,7 @@ static uint32_t side_of(const struct scope *scope, const struct expr *expr)
     return PROGRAM_NONE;
 }
 
-/* The number under which the field stands already, or a new one. */
+/* Returns the key number of a field, allocating a new number if needed. */
 static uint32_t key_of(struct checker *c, struct stream_decl *stream, uint32_t side, const struct expr *field)
 {
     for (uint32_t i = 0; i < stream->join.keys.count; i++)
@@ -494,14 +503,14 @@ static uint32_t key_of(struct checker *c, struct stream_decl *stream, uint32_t s
     return key.number;
 }
 
-/* From now on both, and all that equal them, are one key. */
+/* Merges the equivalence classes of the keys `a` and `b`. */
 static void make_equal(const struct stream_decl *stream, uint32_t a, uint32_t b)
 {
     for (uint32_t i = 0; i < stream->join.keys.count; i++)
         if (stream->join.keys.items[i].number == b) stream->join.keys.items[i].number = a;
 }
 
-/* An equality between fields of two sides. */
+/* Records `expr` as a join key if it is an equality between fields of two different sides. */
 static bool add_equality(struct checker *c, const struct scope *scope, struct stream_decl *stream, const struct expr *expr)
 {
     if (expr->kind != EXPR_CHAIN || expr->links.items[0].opcode != OP_EQUAL) return false;
@@ -523,7 +532,8 @@ static struct expr *field_of_side(struct checker *c, const struct part *part, co
     return field;
 }
 
-/* `.on(k)`: a field that all sides have, as far as they are known, is equal in all of them. */
+/* Handles the shorthand `.on(k)`, which requires field k to be equal on all sides. Returns false if a side is known to
+ * lack the field. */
 static bool add_common_field(struct checker *c, const struct scope *scope, struct stream_decl *stream, const struct expr *expr)
 {
     enum vpl_kind kind;
@@ -543,7 +553,7 @@ static void split(struct checker *c, const struct scope *scope, struct stream_de
         PUSH(c->front, &stream->join.rest, expr);
     }
     if (stream->join.keys.count <= LIMIT_VPL_ITEMS_MAX) return;
-    report(c->front, E094, expr->at, front_format(c->front, "at most %u", LIMIT_VPL_ITEMS_MAX), "program exceeds limit: keys of a join");
+    report(c->front, E094, expr->at, front_format(c->front, "the limit is %u", LIMIT_VPL_ITEMS_MAX), "too many keys in this join");
     stream->join.keys.count = 0;
 }
 
@@ -554,7 +564,7 @@ static int compare_keys(const void *a, const void *b)
     return x->side == y->side ? 0 : x->side < y->side ? -1 : 1;
 }
 
-/* A side without a field in some key could not tell where its event belongs (hashing needs all of them). */
+/* Requires the key to have a field from every side, because the hash join computes the full key from each event. */
 static void check_sides(struct checker *c, const struct stream_decl *stream, const struct join_key *first, uint32_t count)
 {
     for (uint32_t side = 0, at = 0; side < stream->branches.count; side++) {
@@ -563,8 +573,8 @@ static void check_sides(struct checker *c, const struct stream_decl *stream, con
             continue;
         }
         const struct name *source = &stream->branches.items[side].source;
-        report(c->front, E020, first->field->at, "add an equality with it, or join the others first, then the result with it",
-               "this key has no field of `%.*s`", TEXT_ARGS(source->text));
+        report(c->front, E020, first->field->at, "add an equality for that source, or join the other sources first and then join the result with it",
+               "this join key does not include a field of `%.*s`", TEXT_ARGS(source->text));
         return;
     }
 }
@@ -573,7 +583,7 @@ static void number_keys(struct checker *c, struct stream_decl *stream)
 {
     struct join_key *keys = stream->join.keys.items;
     uint32_t count = stream->join.keys.count, end;
-    if (count == 0) report(c->front, W026, stream->source_at, NULL, "join without equality");
+    if (count == 0) report(c->front, W026, stream->source_at, NULL, "join has no equality condition between its sources");
     if (count > 0) qsort(keys, count, sizeof *keys, compare_keys);
     for (uint32_t first = 0; first < count; first = end) {
         for (end = first + 1; end < count && keys[end].number == keys[first].number; end++) {}
@@ -609,12 +619,12 @@ static void check_join_window(struct checker *c, struct stream_decl *stream, con
 {
     bool is_duration;
     int64_t length;
-    if (stream->join.length_ms > 0) report(c->front, E012, op->name.at, NULL, "a stream can have one `window`");
+    if (stream->join.length_ms > 0) report(c->front, E012, op->name.at, NULL, "a stream can have only one `window`");
     if (op->args.count != 1 || op->args.items[0].name.text.length > 0) {
-        report(c->front, E022, op->name.at, "`.window(1m)`: so old may the events of a join be", "bad arguments for `window`");
+        report(c->front, E022, op->name.at, "a join window is the maximum age of the joined events, such as `.window(1m)`", "invalid arguments for `window`");
     } else if (check_positive(c, op->args.items[0].value, "duration", &length, &is_duration)) {
         if (is_duration) stream->join.length_ms = length;
-        else report(c->front, W020, op->args.items[0].value->at, "`.window(1m)`: so old may the events of a join be", "parameter `window` is ignored");
+        else report(c->front, W020, op->args.items[0].value->at, "a join window is the maximum age of the joined events, such as `.window(1m)`", "a count window is ignored on a join");
     }
 }
 
@@ -628,7 +638,8 @@ static void check_on(struct checker *c, struct stream_state *state, const struct
     split(c, &state->scope, state->stream, op->args.items[0].value);
 }
 
-/* A joined event has its sides as fields; a bare name may also be a field of one of them. */
+/* Returns the shape of a joined event. It has one field per side, and the sides' own fields are also readable by
+ * unqualified name. */
 static const struct shape *joined_shape(struct checker *c, struct stream_decl *stream, const struct part_list *parts)
 {
     const struct shape *fields = stream->branches.count == 1 ? NULL : check_branches_shape(c, stream);
@@ -639,7 +650,7 @@ static const struct shape *joined_shape(struct checker *c, struct stream_decl *s
     return shape;
 }
 
-/* .on and .window belong to the join wherever they stand in the chain. */
+/* .on and .window configure the join regardless of their position in the operator chain. */
 void check_join(struct checker *c, struct stream_state *state)
 {
     struct stream_decl *stream = state->stream;

@@ -1,5 +1,8 @@
-/* Programs that run as several replicas: each has a share of the events. What an operator remembers must be of one share, else every replica
- * gives results of its own, and none of them is right. */
+/* Checks stateful operators against the pipeline's partitioning, and checks the arguments of prev(), .changed,
+ * .debounce and .throttle.
+ *
+ * Each replica receives only some of the events. State must be keyed by the pipeline's partition key, or each replica
+ * would compute a wrong result from partial input. */
 #include "common/vpl/check.h"
 
 /* ==== replicas ====================================================================================================== */
@@ -16,7 +19,7 @@ static bool is_field(const struct expr *expr, const char *field)
     return event->kind == EXPR_NAME && !is_variable(event) && suffix->kind == SUFFIX_MEMBER && text_is(suffix->name.text, field);
 }
 
-/* `_partition` is what an earlier stream was partitioned by, which has been looked at there. */
+/* True if `key` includes `field`. `_partition` also counts, because it is an upstream key that was already checked. */
 static bool is_part_of_key(const struct expr *key, const char *field)
 {
     if (key == NULL) return false;
@@ -29,21 +32,21 @@ static void report_shares(struct checker *c, struct position at, const char *wha
 {
     const struct vpl_options *options = c->front->options;
     if (options->partition_key == NULL)
-        report(c->front, E101, at, "set `partition_key`, and partition by it", "`%s` remembers events, but the %u replicas take turns", what,
+        report(c->front, E101, at, "set `partition_key` on the pipeline and use the same field in `.partition_by`", "`%s` is stateful, but events are distributed round-robin across %u replicas", what,
                options->replicas);
     else
-        report(c->front, E101, at, strchr(options->partition_key, '.') == NULL ? hint : "`partition_key` is a field of the event itself, no nested one",
-               "`%s` remembers events, but the replicas share them out by `%s`", what, options->partition_key);
+        report(c->front, E101, at, strchr(options->partition_key, '.') == NULL ? hint : "`partition_key` must be a top-level field, not a nested one",
+               "`%s` is stateful, but is not keyed by the pipeline's partition key `%s`", what, options->partition_key);
 }
 
-/* `last(dev)` or `prev(dev)` of one partition is its `dev`. */
+/* True if `value` preserves the partition key. Within one partition, `last(key)` and `prev(key)` equal the key. */
 static bool is_kept(const struct expr *value, const char *field)
 {
     bool is_remembered = value->kind == EXPR_CALL && value->is_given && value->operands.count > 0;
     return is_part_of_key(is_remembered ? value->operands.items[0] : value, field);
 }
 
-/* The field of a new event that has the name by which events are shared out, and is something else; NULL: none. */
+/* Returns the item that gives the partition key field a different value, or NULL. */
 static const struct arg *find_other_share(const struct checker *c, const struct arg_list *made)
 {
     const char *field = c->front->options->partition_key;
@@ -66,7 +69,8 @@ void check_shared_emit(const struct checker *c, struct fn_decl *function, const 
     if (other == NULL) return;
     bool is_param = is_local(other->value) && other->value->index < function->params.count;
     uint32_t param = is_param ? other->value->index : PROGRAM_NONE;
-    if (function->other_share != NULL && function->other_share_param != param) param = PROGRAM_NONE;        /* one field cannot be both */
+    /* The function's emit statements take the key from different places. */
+    if (function->other_share != NULL && function->other_share_param != param) param = PROGRAM_NONE;
     function->other_share = &other->name;
     function->other_share_param = param;
 }
@@ -82,7 +86,7 @@ void check_shared_process(struct checker *c, const struct fn_decl *function, con
 void check_shared_end(const struct checker *c)
 {
     if (!c->remembers || c->other_share == NULL) return;
-    report(c->front, E101, c->other_share->at, "give it another name", "the replicas share events out by `%s`, and this is something else",
+    report(c->front, E101, c->other_share->at, "give the field a different name", "this field redefines the pipeline's partition key `%s`",
            c->front->options->partition_key);
 }
 
@@ -91,10 +95,10 @@ void check_shared(struct checker *c, const struct expr *key, struct position at,
     const char *field = c->front->options->partition_key;
     c->remembers = true;
     if (c->front->options->replicas <= 1 || (field != NULL && is_part_of_key(key, field))) return;
-    report_shares(c, at, what, field == NULL ? NULL : front_format(c->front, "`.partition_by(%s)`", field));
+    report_shares(c, at, what, field == NULL ? NULL : front_format(c->front, "add `.partition_by(%s)`", field));
 }
 
-/* Events that meet must be of one share: by the same field on all sides. */
+/* Events can only be joined on the same replica, so the partition key must be a join key on all sides. */
 void check_shared_join(struct checker *c, const struct stream_decl *stream)
 {
     const char *field = c->front->options->partition_key;
@@ -107,7 +111,7 @@ void check_shared_join(struct checker *c, const struct stream_decl *stream)
         sides += key->side == sides && is_field(key->field, field);
     }
     if (c->front->options->replicas <= 1 || sides == stream->branches.count) return;
-    report_shares(c, stream->source_at, "join", "join by it, too");
+    report_shares(c, stream->source_at, "join", "add the partition key to the join condition");
 }
 
 static void check_shared_lookup(struct checker *c, const struct op *op)
@@ -117,7 +121,7 @@ static void check_shared_lookup(struct checker *c, const struct op *op)
     for (uint32_t i = 0; field != NULL && i < op->args.count; i++)
         if (text_is(op->args.items[i].name.text, field) && is_field(op->args.items[i].value, field)) return;
     if (c->front->options->replicas > 1)
-        report_shares(c, op->name.at, "lookup", "look it up by that, too");
+        report_shares(c, op->name.at, "lookup", "add the partition key to the lookup keys");
 }
 
 void check_shared_op(struct checker *c, const struct stream_state *state, const struct op *op, bool has_prev)
@@ -126,7 +130,7 @@ void check_shared_op(struct checker *c, const struct stream_state *state, const 
     if (op->info == NULL || op->is_of_match) return;
     if (op->info->id == OP_ID_SELECT || op->info->id == OP_ID_EMIT || op->info->id == OP_ID_AGGREGATE) check_shared_names(c, &op->args);
     switch (op->info->id) {
-    case OP_ID_DISTINCT:                                    /* what it tells apart is a part of its key */
+    case OP_ID_DISTINCT: /* The value that .distinct compares is part of its state key. */
         if (field != NULL && (op->args.count == 0 || is_part_of_key(op->args.items[0].value, field))) return;
         break;
     case OP_ID_LOOKUP: check_shared_lookup(c, op); return;
@@ -147,7 +151,6 @@ void check_shared_op(struct checker *c, const struct stream_state *state, const 
 }
 
 /* ==== prev, changed, debounce and throttle ========================================================================== */
-/* What looks back at earlier events: prev() in the expressions of an operator, and changed, debounce and throttle (5.4). */
 
 /* ---- prev ------------------------------------------------------------------------------------------------------------ */
 
@@ -175,15 +178,15 @@ void check_prev(struct checker *c, const struct scope *scope, struct expr *call)
     if (call->operands.count != 2) return;
     struct expr *count = call->operands.items[1];
     if (!check_fold(c, count, &back) || back.kind != CONSTANT_INT || back.integer <= 0)
-        report(c->front, E062, count->at, "`prev(x, 2)`", "a positive constant count is needed");
+        report(c->front, E062, count->at, "for example, `prev(x, 2)`", "expected a positive constant count");
     else if (back.integer > LIMIT_PREV_EVENTS_MAX)
-        report(c->front, E094, count->at, front_format(c->front, "at most %u", LIMIT_PREV_EVENTS_MAX), "program exceeds limit: events that `prev` looks back");
+        report(c->front, E094, count->at, front_format(c->front, "the limit is %u", LIMIT_PREV_EVENTS_MAX), "`prev` looks back too many events");
 }
 
 struct item_names {
     const struct checker *c;
     struct map items;         /* name -> index + 1 */
-    struct map fields;        /* that the list reads outside prev() */
+    struct map fields; /* The names that the list reads outside prev(). */
 };
 
 static bool is_prev(const struct item_names *names, const struct expr *expr)
@@ -210,14 +213,16 @@ static bool resolve_item(void *self, struct expr *expr)
     return true;
 }
 
-/* `v: prev(v)`: what item v gave last time would always be null. */
+/* Detects `v: prev(v)`. This must refer to the input field, because the item's own previous value would always be
+ * null. */
 static bool is_only_itself(const struct item_names *names, const struct arg *item)
 {
     const struct expr *of = item->value != NULL && is_prev(names, item->value) && item->value->operands.count > 0 ? item->value->operands.items[0] : NULL;
     return of != NULL && of->kind == EXPR_NAME && text_equal(of->name, item->name.text);
 }
 
-/* `total: (prev(total) ?? 0) + v` means the item, `v: v - prev(v)` the field: it is read beside prev(), too. */
+/* In `total: (prev(total) ?? 0) + v`, prev() reads the previous result of the item. In `v: v - prev(v)`, it reads the
+ * input field, because the list also reads `v` outside prev(). */
 void check_recalled_items(struct checker *c, const struct op *op)
 {
     struct item_names names = { .c = c };
@@ -240,7 +245,7 @@ static void check_by(struct checker *c, struct op *op, struct expr *by)
     bool is_known = check_fold(c, by, &value);
     bool is_good = is_known && ((value.kind == CONSTANT_INT && value.integer > 0) || (value.kind == CONSTANT_FLOAT && value.number > 0));
     if (is_good) op->by = by;
-    else report(c->front, E062, by->at, "`by: 0.5`", "a positive constant number is needed");
+    else report(c->front, E062, by->at, "for example, `by: 0.5`", "expected a positive constant number");
 }
 
 void check_changed(struct checker *c, struct stream_state *state, struct op *op)

@@ -1,4 +1,5 @@
-/* Streams, sources before consumers (5.1), and the operators of each chain in order: each sees the fields that those before it left. */
+/* Checks streams in dependency order. The operators of a stream are checked from first to last, each against the fields
+ * that the previous operator produces. */
 #include "common/base/mem.h"
 #include "common/vpl/check.h"
 
@@ -7,7 +8,7 @@ static struct shape *check_items(struct checker *c, struct stream_state *state, 
 static void check_where(struct checker *c, struct stream_state *state, struct op *op);
 
 /* ==== sources ======================================================================================================= */
-/* What a chain begins with: the names that are visible in it and the fields its events are known to have. */
+/* Limits the total number of fields copied into merged shapes, to bound the compile time. */
 
 #define MERGE_WORK_MAX 100000u
 
@@ -24,7 +25,7 @@ static bool has_time(const struct stream_decl *stream)
     return false;
 }
 
-/* Event time is one clock for the whole program: all sources have `time:`, or none. */
+/* A program has a single clock, so either all sources set `time:` or none does. */
 static void check_times(struct checker *c)
 {
     uint32_t sources = 0, timed = 0;
@@ -37,11 +38,11 @@ static void check_times(struct checker *c)
     for (uint32_t i = 0; timed > 0 && timed < sources && i < c->ast->streams.count; i++) {
         const struct stream_decl *stream = c->ast->streams.items[i];
         if (stream->source == SOURCE_FROM && !has_time(stream))
-            report(c->front, E036, stream->source_at, NULL, "some sources have `time:`, `%.*s` has not", TEXT_ARGS(stream->name.text));
+            report(c->front, E036, stream->source_at, NULL, "stream `%.*s` has no `time:` parameter, but other sources use event time", TEXT_ARGS(stream->name.text));
     }
 }
 
-/* ids of event types, and which ones .from names */
+/* Assigns ids to the event types and records which types have a .from. */
 static void check_source_types(struct checker *c)
 {
     check_times(c);
@@ -84,7 +85,8 @@ const struct shape *check_shape_of_step(struct checker *c, const struct step *st
     return step->stream == PROGRAM_NONE ? shape_of_event(c, step->source.text) : c->infos[step->stream].shape;
 }
 
-/* A merged event has a field if any of the sources has it; unknown if one source is, or if merges of merges grow out of bounds. */
+/* A merged event has the fields of all its sources. The shape is unknown if any source's shape is unknown or
+ * MERGE_WORK_MAX is exceeded. */
 const struct shape *check_branches_shape(struct checker *c, struct stream_decl *stream)
 {
     if (stream->branches.count == 1) return check_shape_of_step(c, &stream->branches.items[0]);
@@ -129,14 +131,14 @@ static void begin_step(struct checker *c, struct stream_state *state)
     if (step->where != NULL) check_condition(c, &state->scope, step->where);
 }
 
-/* Its events have no fields. */
+/* Timer events have no fields. */
 static void begin_timer(struct checker *c, struct stream_state *state)
 {
     struct stream_decl *stream = state->stream;
     state->is_built = true;
     state->scope.shape = shape_new(c, stream->name.text);
     if (stream->args.count == 1 && stream->args.items[0].name.text.length == 0) check_duration(c, stream->args.items[0].value, &stream->timer_ms);
-    else report(c->front, E022, stream->source_at, "`timer(10s)`", "bad arguments for `timer`");
+    else report(c->front, E022, stream->source_at, "usage: timer(10s)", "invalid arguments for `timer`");
 }
 
 static void check_source(struct checker *c, struct stream_state *state)
@@ -154,7 +156,7 @@ static void check_source(struct checker *c, struct stream_state *state)
         return;
     case SOURCE_MERGE: begin_merge(c, state); return;
     case SOURCE_JOIN: check_join(c, state); return;
-    case SOURCE_SEQUENCE: return;                           /* it did not parse */
+    case SOURCE_SEQUENCE: return; /* Only reached after a syntax error. */
     case SOURCE_TIMER:
         begin_timer(c, state);
         return;
@@ -162,21 +164,20 @@ static void check_source(struct checker *c, struct stream_state *state)
     UNREACHABLE();
 }
 
-/* ==== windows ======================================================================================================= */
-/* Operators that remember: windows and their aggregates (7), partition keys, distinct and limit. */
+/* ==== Windows, aggregates and partition keys ==== */
 
 /* ---- constants ------------------------------------------------------------------------------------------------------ */
 
 static void needs_positive(struct checker *c, struct position at, const char *what)
 {
-    const char *hint = strcmp(what, "duration") == 0 ? "`10s`" : strcmp(what, "count") == 0 ? "`100`" : NULL;
-    report(c->front, E062, at, hint, "a positive constant %s is needed", what);
+    const char *hint = strcmp(what, "duration") == 0 ? "for example, `10s`" : strcmp(what, "count") == 0 ? "for example, `100`" : NULL;
+    report(c->front, E062, at, hint, "expected a positive constant %s", what);
 }
 
 static void limit_duration(struct checker *c, struct position at, int64_t ms)
 {
     if (ms >= -LIMIT_VPL_DURATION_MS_MAX && ms <= LIMIT_VPL_DURATION_MS_MAX) return;
-    report(c->front, E094, at, "at most 3650000d: 10,000 years", "program exceeds limit: duration");
+    report(c->front, E094, at, "the limit is 3650000d, or 10,000 years", "duration is too long");
 }
 
 bool check_positive(struct checker *c, const struct expr *expr, const char *what, int64_t *out, bool *is_duration)
@@ -213,13 +214,13 @@ static void read_align(struct checker *c, const struct expr *expr, struct progra
         limit_duration(c, expr->at, value.integer);
         window->offset = value.integer;
     } else if (!window->is_from_first) {
-        report(c->front, E062, expr->at, "`align: 6h` or `align: \"first\"`", "`align` is a constant duration or \"first\"");
+        report(c->front, E062, expr->at, "for example, `align: 6h` or `align: \"first\"`", "`align` must be a constant duration or \"first\"");
     }
 }
 
 struct window_args {
     const struct expr *size, *sliding, *session, *keep, *align;
-    struct expr *value;       /* while */
+    struct expr *value; /* The `while:` argument. */
 };
 
 static bool sort_window_args(struct checker *c, const struct op *op, struct window_args *out)
@@ -252,12 +253,12 @@ static bool sort_window_args(struct checker *c, const struct op *op, struct wind
     return is_good;
 }
 
-/* Each event is in so many results, and they all come when the clock jumps. */
+/* Limits the number of window results that one event can cause. A clock jump produces all of them at once. */
 static void limit_results(struct checker *c, struct position at, int64_t length_ms, int64_t step_ms, const char *remedy)
 {
     if (length_ms / step_ms <= LIMIT_WINDOW_RESULTS_MAX) return;
-    const char *hint = front_format(c->front, "at most %d: %s", LIMIT_WINDOW_RESULTS_MAX, remedy);
-    report(c->front, E094, at, hint, "program exceeds limit: results of a window for one event");
+    const char *hint = front_format(c->front, "the limit is %d, so use %s", LIMIT_WINDOW_RESULTS_MAX, remedy);
+    report(c->front, E094, at, hint, "window produces too many results per event");
 }
 
 static void read_sliding(struct checker *c, const struct expr *expr, bool is_time, struct program_window *window)
@@ -267,9 +268,9 @@ static void read_sliding(struct checker *c, const struct expr *expr, bool is_tim
     if (!check_positive(c, expr, is_time ? "duration" : "count", &slide, &is_duration)) return;
     if (is_duration != is_time) needs_positive(c, expr->at, is_time ? "duration" : "count");
     else if (is_time && window->length % slide != 0)
-        report(c->front, E062, expr->at, "`window(1m, sliding: 10s)`", "the window's length is no multiple of its slide");
+        report(c->front, E062, expr->at, "for example, `.window(1m, sliding: 10s)`", "window length must be a multiple of the `sliding` interval");
     else window->slide = slide;
-    if (window->slide > 0 && is_time) limit_results(c, expr->at, window->length, slide, "a longer `sliding`");
+    if (window->slide > 0 && is_time) limit_results(c, expr->at, window->length, slide, "a longer `sliding` interval");
 }
 
 static void ignore(struct checker *c, const struct expr *expr, const char *name, const char *hint)
@@ -282,7 +283,7 @@ static void check_window(struct checker *c, struct stream_state *state, struct o
     struct window_args args = { 0 };
     struct program_window *window = &op->window;
     bool is_time = false;
-    if (state->window != NULL) report(c->front, E012, op->name.at, NULL, "a stream can have one `window`");
+    if (state->window != NULL) report(c->front, E012, op->name.at, NULL, "a stream can have only one `window`");
     state->window = op;
     if (!sort_window_args(c, op, &args)) return;
     if (args.value != NULL) {
@@ -295,20 +296,20 @@ static void check_window(struct checker *c, struct stream_state *state, struct o
         window->kind = is_time ? PROGRAM_WINDOW_TIME : PROGRAM_WINDOW_COUNT;
         if (args.sliding != NULL) read_sliding(c, args.sliding, is_time, window);
         if (!is_time && window->length > LIMIT_WINDOW_EVENTS_MAX)
-            report(c->front, E094, args.size->at, front_format(c->front, "at most %u", LIMIT_WINDOW_EVENTS_MAX), "program exceeds limit: events of a window");
+            report(c->front, E094, args.size->at, front_format(c->front, "the limit is %u", LIMIT_WINDOW_EVENTS_MAX), "too many events in this window");
     }
     if (!is_time) {
-        ignore(c, args.align, "align", "only windows of time have boundaries");
-        ignore(c, args.keep, "keep", "only windows of time can be empty");
+        ignore(c, args.align, "align", "it only applies to tumbling and sliding time windows");
+        ignore(c, args.keep, "keep", "it only applies to tumbling and sliding time windows");
         return;
     }
     if (args.align != NULL) read_align(c, args.align, window);
     if (args.keep != NULL) check_duration(c, args.keep, &window->keep);
     if (args.keep != NULL && window->keep < window->length) {
-        ignore(c, args.keep, "keep", "it is shorter than the window");
+        ignore(c, args.keep, "keep", "`keep` must be at least as long as the window");
         window->keep = 0;
     }
-    if (window->keep > 0) limit_results(c, args.keep->at, window->keep, window->slide > 0 ? window->slide : window->length, "a shorter `keep`");
+    if (window->keep > 0) limit_results(c, args.keep->at, window->keep, window->slide > 0 ? window->slide : window->length, "a shorter `keep` duration");
     state->keep = args.keep;
 }
 
@@ -321,12 +322,12 @@ static const struct {
     bool keeps_values;
     const char *signature;
 } aggregates[] = {
-#define X(name, text, args_min, args_max, keeps_values, signature) { text, args_min, args_max, keeps_values, signature },
+#define X(name, text, args_min, args_max, keeps_values, signature) { text, args_min, args_max, keeps_values, "usage: " signature },
 #include "common/vpl/aggregates.def"
 #undef X
 };
 
-/* percentile's p is 0 to 100, ema's and top's n 1 to 10,000 (E072). */
+/* Checks the constant argument of percentile (0 to 100), or of ema and top (1 to LIMIT_EXPRESSION_ELEMENTS_MAX). */
 static void check_constant_arg(struct checker *c, struct expr *arg, uint32_t index)
 {
     struct constant value;
@@ -337,23 +338,23 @@ static void check_constant_arg(struct checker *c, struct expr *arg, uint32_t ind
     }
     if (is_good) return;
     const char *range = is_percentile ? "0 to 100" : front_format(c->front, "1 to %u", LIMIT_EXPRESSION_ELEMENTS_MAX);
-    report(c->front, E072, arg->at, front_format(c->front, "`%s`: %s", aggregates[index].signature, range), "argument must be a constant in range");
+    report(c->front, E072, arg->at, aggregates[index].signature, "argument must be a constant from %s", range);
 }
 
 static void check_arguments(struct checker *c, struct scope *scope, struct expr *call, uint32_t index)
 {
     uint32_t count = call->operands.count, constant = index == AGGREGATE_TOP ? 0 : 1;
     if (count < aggregates[index].args_min) {
-        report(c->front, E071, call->at, aggregates[index].signature, "missing argument of `%.*s`", TEXT_ARGS(call->name));
+        report(c->front, E071, call->at, aggregates[index].signature, "missing argument for `%.*s`", TEXT_ARGS(call->name));
         return;
     }
     if (count > aggregates[index].args_max) {
-        report(c->front, E051, call->at, aggregates[index].signature, "`%.*s` takes %u argument%s, given %u", TEXT_ARGS(call->name),
+        report(c->front, E051, call->at, aggregates[index].signature, "`%.*s` takes %u argument%s, but the call has %u", TEXT_ARGS(call->name),
                aggregates[index].args_max, aggregates[index].args_max == 1 ? "" : "s", count);
         return;
     }
     if (aggregates[index].keeps_values && !scope->has_window)
-        report(c->front, E071, call->at, "add `.window(...)` before", "`%.*s` keeps values: it needs a window", TEXT_ARGS(call->name));
+        report(c->front, E071, call->at, "add `.window(...)` before `.aggregate`", "`%.*s` requires a window because it stores its input values", TEXT_ARGS(call->name));
     scope->is_aggregate = false;
     for (uint32_t i = 0; i < count; i++)
         if (aggregates[index].args_min < 2 || i != constant) check_expr(c, scope, call->operands.items[i]);
@@ -361,7 +362,7 @@ static void check_arguments(struct checker *c, struct scope *scope, struct expr 
     if (aggregates[index].args_min == 2) check_constant_arg(c, call->operands.items[constant], index);
 }
 
-/* count(distinct(x)) is count_distinct(x). */
+/* Rewrites count(distinct(x)) to count_distinct(x). */
 static void read_distinct(struct expr *call)
 {
     const struct expr *arg = call->operands.count == 1 ? call->operands.items[0] : NULL;
@@ -385,8 +386,8 @@ bool check_aggregate_call(struct checker *c, struct scope *scope, struct expr *c
     if (check_is_function(c, call->name)) return false;
     struct suggest suggest = suggest_start(c->front, call->name);
     for (uint32_t i = 0; i < ARRAY_COUNT(aggregates); i++) suggest_offer(&suggest, text_of(aggregates[i].name));
-    const char *habit = suggest_habit(HABIT_AGGREGATE, call->name);
-    report(c->front, E070, call->at, habit != NULL ? habit : suggest_hint(c->front, &suggest, NULL), "no aggregate `%.*s`", TEXT_ARGS(call->name));
+    const char *habit = suggest_habit(FOREIGN_AGGREGATE, call->name);
+    report(c->front, E070, call->at, habit != NULL ? habit : suggest_hint(c->front, &suggest, NULL), "unknown aggregate function `%.*s`", TEXT_ARGS(call->name));
     return true;
 }
 
@@ -394,30 +395,31 @@ const char *check_aggregate_hint(struct checker *c, struct text name)
 {
     for (uint32_t i = 0; i < ARRAY_COUNT(aggregates); i++)
         if (text_is(name, aggregates[i].name))
-            return front_format(c->front, "`.window(1m).aggregate(y: %s(...))`; behind that `y` is a field", aggregates[i].name);
+            return front_format(c->front, "write `.window(1m).aggregate(y: %s(...))`, then use the field `y`", aggregates[i].name);
     return NULL;
 }
 
 bool check_aggregate_field(struct checker *c, const struct scope *scope, struct name field)
 {
     if (!scope->is_aggregate) return false;
-    report(c->front, E073, field.at, front_format(c->front, "`last(%.*s)`", TEXT_ARGS(field.text)), "field `%.*s` outside an aggregate",
+    report(c->front, E073, field.at, front_format(c->front, "for example, `last(%.*s)`", TEXT_ARGS(field.text)), "field `%.*s` must be used inside an aggregate function",
            TEXT_ARGS(field.text));
     return true;
 }
 
-/* Only partition_by may stand between the window and its aggregate: anything else would see events that the window still holds. */
+/* Allows only .partition_by between a window and its .aggregate. The window does not release individual events for
+ * other operators to process. */
 static void check_between(struct checker *c, const struct stream_state *state, const struct op *aggregate)
 {
     if (state->window == NULL) return;
     for (const struct op *op = state->window + 1; op < aggregate; op++)
         if (op->info != NULL && op->info->id != OP_ID_PARTITION_BY)
-            report(c->front, E023, op->name.at, "before the window", "`%.*s` cannot be used here", TEXT_ARGS(op->name.text));
+            report(c->front, E023, op->name.at, "move it before `.window`", "`%.*s` cannot be used between `.window` and `.aggregate`", TEXT_ARGS(op->name.text));
 }
 
 static void check_aggregate(struct checker *c, struct stream_state *state, struct op *op)
 {
-    if (state->aggregates++ > 0) report(c->front, E011, op->name.at, NULL, "a stream can have one `aggregate`");
+    if (state->aggregates++ > 0) report(c->front, E011, op->name.at, NULL, "a stream can have only one `aggregate`");
     if (op->args.count == 0) check_bad_args(c, op, op->name.at);
     if (state->aggregates == 1) check_between(c, state, op);
     for (uint32_t i = 0; i < op->args.count && state->key != NULL; i++) op->args.items[i].is_key = expr_equal(op->args.items[i].value, state->key);
@@ -443,7 +445,7 @@ static void check_partition_by(struct checker *c, struct stream_state *state, st
     state->key = op->args.items[0].value;
     check_expr(c, &state->scope, state->key);
     if (state->window == NULL || state->aggregates > 0) return;
-    report(c->front, W002, op->name.at, NULL, "`partition_by` after window groups each window");
+    report(c->front, W002, op->name.at, NULL, "`partition_by` after `.window` only groups the events within each window");
     state->group = state->key;
 }
 
@@ -465,11 +467,11 @@ static void check_distinct(struct checker *c, struct stream_state *state, struct
 
 static void check_having(struct checker *c, struct stream_state *state, struct op *op)
 {
-    if (state->aggregates == 0) report(c->front, W010, op->name.at, "use `.where`", "`having` without `aggregate` is `where`");
+    if (state->aggregates == 0) report(c->front, W010, op->name.at, "use `.where`", "`having` without a preceding `aggregate` is the same as `where`");
     check_where(c, state, op);
 }
 
-/* `keep` asks for results of empty windows: without aggregate there are none. */
+/* `keep` produces results for empty windows, so it has no effect without .aggregate. */
 static void check_window_end(struct checker *c, struct stream_state *state)
 {
     if (state->window != NULL && state->aggregates == 0) ignore(c, state->keep, "keep", "add `.aggregate(...)`");
@@ -480,10 +482,11 @@ static void check_window_end(struct checker *c, struct stream_state *state)
 /* ---- operators ------------------------------------------------------------------------------------------------------ */
 void check_bad_args(struct checker *c, const struct op *op, struct position at)
 {
-    report(c->front, E022, at, op->info->signature, "bad arguments for `%.*s`", TEXT_ARGS(op->name.text));
+    report(c->front, E022, at, op->info->signature, "invalid arguments for `%.*s`", TEXT_ARGS(op->name.text));
 }
 
-/* select, emit, aggregate and process rebuild the event: sources, aliases and parts are not visible behind them (3.3). */
+/* Resets the scope after an operator that builds a new event. Source names, aliases and parts are not visible
+ * downstream. */
 static void check_rebuilt(struct stream_state *state, struct shape *shape)
 {
     state->is_built = true;
@@ -507,7 +510,7 @@ static struct shape *shape_of_items(struct checker *c, struct scope *scope, cons
         struct arg *item = &items->items[i];
         enum vpl_kind kind = item->is_key ? KIND_UNKNOWN : check_expr(c, scope, item->value);
         if (item->name.text.length == 0) {
-            report(c->front, E022, item->value->at, signature, "bad arguments for `%s`", of);
+            report(c->front, E022, item->value->at, signature, "this expression in `%s` needs a field name", of);
             continue;
         }
         check_listed(c, &seen, &item->name);
@@ -518,10 +521,10 @@ static struct shape *shape_of_items(struct checker *c, struct scope *scope, cons
 
 struct shape *check_emit_items(struct checker *c, struct scope *scope, const struct stmt *emit)
 {
-    return shape_of_items(c, scope, &emit->items, emit->name.text, "emit", "emit T(name: expression, ...)");
+    return shape_of_items(c, scope, &emit->items, emit->name.text, "emit", "usage: emit T(name: expression, ...)");
 }
 
-/* Items with unique names (E009, E022); their fields as a new shape. */
+/* Checks that the operator's items have unique names (E009, E022). Returns the shape of the new event. */
 static struct shape *check_items(struct checker *c, struct stream_state *state, struct op *op)
 {
     return shape_of_items(c, &state->scope, &op->args, state->stream->name.text, op->info->name, op->info->signature);
@@ -545,7 +548,7 @@ static void check_print(struct checker *c, struct stream_state *state, struct op
     }
 }
 
-/* Where all fields are taken over, what is known about them stays. */
+/* Checks the items of .select or .emit. Fields copied by `*` keep their known types. */
 static void check_built(struct checker *c, struct stream_state *state, struct op *op)
 {
     const struct shape *before = state->scope.shape;
@@ -573,7 +576,7 @@ static void check_emit(struct checker *c, struct stream_state *state, struct op 
     check_built(c, state, op);
 }
 
-/* The function is told apart by what it emits; what that looks like is not known here. */
+/* .process requires a call to a function that emits events. The fields of those events are not inferred. */
 static void check_process(struct checker *c, struct stream_state *state, const struct op *op)
 {
     const struct arg *arg = op->args.count == 1 && op->args.items[0].name.text.length == 0 ? &op->args.items[0] : NULL;
@@ -587,28 +590,28 @@ static void check_process(struct checker *c, struct stream_state *state, const s
         if (function != NULL) check_shared_process(c, function, arg->value);
         bool is_silent = function == NULL ? check_is_function(c, arg->value->name) : !function->has_emit && !function->is_broken;
         if (is_silent)
-            report(c->front, E022, arg->value->at, "a function with `emit T(name: expression, ...)`", "bad arguments for `process`: `%.*s` emits no events",
+            report(c->front, E022, arg->value->at, "call a function that contains `emit T(name: expression, ...)`", "`%.*s` does not emit events, so it cannot be used in `.process`",
                    TEXT_ARGS(arg->value->name));
     }
     check_rebuilt(state, NULL);
 }
 
-/* `from` is none, but a chain may begin with it. */
+/* Reports an unknown operator. `from` is not in the operator table, but is offered as a suggestion too. */
 static void unknown_operator(struct checker *c, const struct op *op)
 {
-    const char *habit = suggest_habit(HABIT_OPERATOR, op->name.text), *meant = habit != NULL ? habit : check_aggregate_hint(c, op->name.text);
+    const char *habit = suggest_habit(FOREIGN_OPERATOR, op->name.text), *meant = habit != NULL ? habit : check_aggregate_hint(c, op->name.text);
     struct suggest suggest = suggest_start(c->front, op->name.text);
     if (text_is(op->name.text, "from")) {
-        report(c->front, E023, op->name.at, "directly behind an event type: `T.from(Connector, topic: \"...\")`", "`from` cannot be used here");
+        report(c->front, E023, op->name.at, "`.from` must directly follow an event type: `T.from(Connector, topic: \"...\")`", "`from` cannot be used here");
         return;
     }
     suggest_offer(&suggest, TEXT("from"));
     for (uint32_t i = 0; operator_info_at(i) != NULL; i++)
         if (operator_info_at(i)->is_built) suggest_offer(&suggest, text_of(operator_info_at(i)->name));
-    report(c->front, E021, op->name.at, meant != NULL ? meant : suggest_hint(c->front, &suggest, NULL), "no operator `%.*s`", TEXT_ARGS(op->name.text));
+    report(c->front, E021, op->name.at, meant != NULL ? meant : suggest_hint(c->front, &suggest, NULL), "unknown operator `%.*s`", TEXT_ARGS(op->name.text));
 }
 
-/* Known from elsewhere: what comes nearest. */
+/* Reports an operator that is recognized but not implemented, and suggests the closest alternative. */
 static void not_supported(struct checker *c, const struct op *op)
 {
     report(c->front, E090, op->name.at, op->info->signature, "`.%s` is not supported yet", op->info->name);
@@ -616,15 +619,15 @@ static void not_supported(struct checker *c, const struct op *op)
 
 static void no_sequence(struct checker *c, const struct stream_decl *stream, const struct op *op)
 {
-    const char *hint = stream->source == SOURCE_JOIN && op->info->id == OP_ID_WITHIN ? "a join has `.window(5m)`" : NULL;
-    report(c->front, E020, op->name.at, hint, "`.%s` needs a sequence", op->info->name);
+    const char *hint = stream->source == SOURCE_JOIN && op->info->id == OP_ID_WITHIN ? "use `.window(5m)` to set the time limit of a join" : NULL;
+    report(c->front, E020, op->name.at, hint, "`.%s` can only be used with a sequence", op->info->name);
 }
 
 static void check_op(struct checker *c, struct stream_state *state, struct op *op)
 {
     if (op->is_of_match) return;
     if (op->kind == OP_KIND_ARROW) {
-        report(c->front, E023, op->name.at, "begin with an event type or a stream: `A -> B`", "`->` cannot be used here");
+        report(c->front, E023, op->name.at, "a sequence must start with an event type or a stream name: `A -> B`", "`->` cannot be used here");
         return;
     }
     if (op->info == NULL) {
@@ -661,8 +664,8 @@ static void check_op(struct checker *c, struct stream_state *state, struct op *o
     case OP_ID_WITHIN:
     case OP_ID_NOT: no_sequence(c, state->stream, op); return;
     case OP_ID_LOOKUP: check_lookup(c, state, op); return;
-    case OP_ID_ON: report(c->front, E023, op->name.at, "it stands behind `join(...)`", "`on` cannot be used here"); return;
-    case OP_ID_CONTEXT: report(c->front, W023, op->name.at, "leave it out", "`.context` has no effect"); return;
+    case OP_ID_ON: report(c->front, E023, op->name.at, "`.on` is only allowed after `join(...)`", "`on` cannot be used here"); return;
+    case OP_ID_CONTEXT: report(c->front, W023, op->name.at, "remove the operator", "`.context` has no effect"); return;
     default: UNREACHABLE();
     }
 }
@@ -685,7 +688,7 @@ static void check_ops(struct checker *c, struct stream_state *state)
 
 /* ---- names ---------------------------------------------------------------------------------------------------------- */
 
-/* A stream's own name inside itself means the event type. */
+/* Resolves the source of a step. Inside a stream, the stream's own name refers to the event type of that name. */
 static void resolve_source(struct checker *c, struct stream_decl *stream, struct step *step)
 {
     step->stream = PROGRAM_NONE;
@@ -701,35 +704,36 @@ static void resolve_sources(struct checker *c, struct stream_decl *stream)
     for (uint32_t i = 0; i < stream->steps.count; i++) resolve_source(c, stream, stream->steps.items[i]);
 }
 
-/* What a name that is no stream may have been meant to be: one of the other streams. One-letter names are all alike. */
+/* Suggests a stream with a similar name, or else adding a .from. One-letter names get no suggestion because they are
+ * all similar. */
 static const char *source_hint(struct checker *c, const struct stream_decl *stream, struct text type)
 {
     struct suggest suggest = suggest_start(c->front, type);
     bool may_be_stream = type.length > 1 && map_get(&c->events, type) == NULL;
     for (uint32_t i = 0; may_be_stream && i < c->ast->streams.count; i++)
         if (c->ast->streams.items[i] != stream) suggest_offer(&suggest, c->ast->streams.items[i]->name.text);
-    return suggest_hint(c->front, &suggest, front_format(c->front, "`%.*s.from(...)`", TEXT_ARGS(type)));
+    return suggest_hint(c->front, &suggest, front_format(c->front, "add a stream with `%.*s.from(...)`", TEXT_ARGS(type)));
 }
 
-/* W030 and W031, once per type. */
+/* Warns once per event type if its name looks misspelled (W030) or it has no source (W031). */
 static void check_type_use(struct checker *c, const struct stream_decl *stream, const struct step *step)
 {
     struct text type = step->source.text;
     if (step->stream != PROGRAM_NONE) return;
     const struct pattern_decl *pattern = map_get(&c->patterns, type);
-    if (pattern != NULL && pattern->matches.count > 0)      /* else it is wrong itself */
-        report(c->front, E023, step->source.at, "give it a stream of its own", "pattern `%.*s` cannot be used here", TEXT_ARGS(type));
+    if (pattern != NULL && pattern->matches.count > 0) /* A pattern without alternatives already has an error. */
+        report(c->front, E023, step->source.at, "declare a stream that reads the pattern, and use that stream here", "pattern `%.*s` cannot be used here", TEXT_ARGS(type));
     if (pattern != NULL) return;
     if (map_put(&c->reported_types, type, c) != NULL) return;
     if (map_get(&c->events, type) == NULL) {
         struct suggest suggest = suggest_start(c->front, type);
         check_suggest_keys(&suggest, &c->events);
         if (suggest.nearest.best.length > 0)
-            report(c->front, W030, step->source.at, suggest_hint(c->front, &suggest, NULL), "event type `%.*s` is not declared, `%.*s` is",
+            report(c->front, W030, step->source.at, suggest_hint(c->front, &suggest, NULL), "event type `%.*s` is not declared, but the similar name `%.*s` is",
                    TEXT_ARGS(type), TEXT_ARGS(suggest.nearest.best));
     }
     if ((stream->source != SOURCE_FROM || step != &stream->step) && map_get(&c->sourced, type) == NULL)
-        report(c->front, W031, step->source.at, source_hint(c, stream, type), "no source delivers `%.*s`", TEXT_ARGS(type));
+        report(c->front, W031, step->source.at, source_hint(c, stream, type), "event type `%.*s` has no source", TEXT_ARGS(type));
 }
 
 static void check_type_uses(struct checker *c, struct stream_decl *stream)
@@ -750,8 +754,8 @@ static void check_chain_length(struct checker *c, const struct stream_decl *stre
     }
     info->chain_operators = upstream + stream->ops.count;
     if (upstream <= LIMIT_VPL_CHAIN_OPERATORS_MAX && info->chain_operators > LIMIT_VPL_CHAIN_OPERATORS_MAX)
-        report(c->front, E094, stream->name.at, front_format(c->front, "at most %u", LIMIT_VPL_CHAIN_OPERATORS_MAX),
-               "program exceeds limit: operators along a chain of streams");
+        report(c->front, E094, stream->name.at, front_format(c->front, "the limit is %u", LIMIT_VPL_CHAIN_OPERATORS_MAX),
+               "too many operators in this chain of streams");
 }
 
 static void check_stream(struct checker *c, uint32_t index)
@@ -769,7 +773,7 @@ static void check_stream(struct checker *c, uint32_t index)
         if (state.scope.parts.items[i].is_looked_up) PUSH(c->front, &c->infos[index].parts, state.scope.parts.items[i]);
 }
 
-/* ---- order ---------------------------------------------------------------------------------------------------------- */
+/* ---- Dependency order ---- */
 
 static uint32_t next_source(struct stream_decl *stream, uint32_t *position)
 {
@@ -780,7 +784,8 @@ static uint32_t next_source(struct stream_decl *stream, uint32_t *position)
     return PROGRAM_NONE;
 }
 
-struct walk {                 /* streams from a consumer down to its sources; at most as deep as there are streams */
+/* The stack of a depth-first search from a stream to its sources. Its depth is at most the number of streams. */
+struct walk {
     uint32_t *path;
     uint32_t *positions;
     uint32_t depth;
@@ -797,10 +802,10 @@ static void report_cycle(struct checker *c, const struct walk *walk, uint32_t ag
         text_append_cstr(&names, ", ");
     }
     text_append(&names, c->ast->streams.items[again]->name.text);
-    report(c->front, E026, c->ast->streams.items[at]->name.at, NULL, "streams feed each other: %s", text_builder_cstr(&names));
+    report(c->front, E026, c->ast->streams.items[at]->name.at, NULL, "streams form a cycle: %s", text_builder_cstr(&names));
 }
 
-/* Sources before consumers, without recursion. */
+/* Checks `start` after all streams that it depends on, using an iterative depth-first search. */
 static void walk_from(struct checker *c, struct walk *walk, uint32_t start)
 {
     walk->depth = 0;
@@ -828,7 +833,7 @@ static void walk_from(struct checker *c, struct walk *walk, uint32_t start)
 void check_streams(struct checker *c)
 {
     uint32_t count = c->ast->streams.count;
-    if (count > LIMIT_VPL_STREAMS_MAX) return;                /* E094 is reported: the rest would only cost time */
+    if (count > LIMIT_VPL_STREAMS_MAX) return; /* E094 was already reported, so skip the expensive checks. */
     for (uint32_t i = 0; i < count; i++) resolve_sources(c, c->ast->streams.items[i]);
     check_source_types(c);
     struct walk walk = { .path = arena_alloc(&c->front->arena, (count + 1) * sizeof(uint32_t)),

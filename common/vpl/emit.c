@@ -1,4 +1,4 @@
-/* The tables that code refers to, and a program out of all parts. */
+/* Builds the instruction, constant and path tables, and assembles the final program. */
 
 #include "common/vpl/emit.h"
 
@@ -30,7 +30,7 @@ void emit_begin(struct emitter *e)
     e->depth_max = 0;
 }
 
-/* A jump may lead behind the last instruction: then that needs a RETURN of its own, which callers emit before they end. */
+/* If a jump targets the end of the code and the stack is empty, the caller must emit the final OP_RETURN itself. */
 struct program_code emit_end(struct emitter *e)
 {
     if (e->depth > 0) emit_op(e, OP_RETURN, 0, 0, -1);
@@ -113,7 +113,8 @@ uint32_t emit_path(struct emitter *e, const struct text *segments, uint32_t coun
 {
     OWNED(text_builder) key = { 0 };
     for (uint32_t i = 0; i < count; i++) {
-        text_append_format(&key, "%zu.", segments[i].length);           /* a name may hold dots: R["a.b"] */
+        /* Use a length prefix, because a segment may contain dots, as in R["a.b"]. */
+        text_append_format(&key, "%zu.", segments[i].length);
         text_append(&key, segments[i]);
     }
     uintptr_t found = (uintptr_t)map_get(&e->path_ids, text_builder_view(&key));
@@ -125,9 +126,9 @@ uint32_t emit_path(struct emitter *e, const struct text *segments, uint32_t coun
     return (uint32_t)found - 1;
 }
 
-/* ---- which paths a stream, a function or the events of a type may have to deliver: sets while emitting, lists in the program --- */
+/* ---- Sets of the field paths that code reads ---- */
 
-#define READS_LISTED_MAX 256u /* longer lists say "all": reading everything is then the better plan anyway */
+#define READS_LISTED_MAX 256u /* Larger sets become "all fields", since reading the whole event is then cheaper. */
 
 static void reserve(struct emitter *e, struct path_set *set, uint32_t words_count)
 {
@@ -162,7 +163,8 @@ bool path_set_add(struct emitter *e, struct path_set *set, const struct path_set
     return has_grown;
 }
 
-/* While functions are emitted their sets are not complete: they are spread along the calls afterwards. */
+/* The read sets of functions are incomplete while functions are being emitted. propagate_reads() completes them
+ * afterwards. */
 void emit_read_function(struct emitter *e, uint32_t function)
 {
     if (e->reads != NULL && e->reads != &e->function_reads[function]) path_set_add(e, e->reads, &e->function_reads[function]);
@@ -179,8 +181,8 @@ struct program_reads emit_reads(struct emitter *e, const struct path_set *set)
     return (struct program_reads){ .paths = emit_keep(e, paths, count, sizeof *paths), .paths_count = count, .is_all = set->is_all };
 }
 
-/* ---- the whole program ---------------------------------------------------------------------------------------------- */
-#define PROGRAM_BLOCK_BYTES 2048u /* programs are small and many: a worker may hold thousands */
+/* ---- Assembling the program ---- */
+#define PROGRAM_BLOCK_BYTES 2048u /* Arena blocks are small because a worker may hold thousands of small programs. */
 
 static void keep_connectors(struct emitter *e)
 {

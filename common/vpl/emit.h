@@ -1,46 +1,47 @@
-/* Checked syntax tree -> struct program. Nothing is asked again here: what the checker resolved is taken as it is. */
+/* The emitter generates a struct program from the AST. The AST must have passed the checker without errors. */
 #pragma once
 
 #include "common/base/map.h"
 #include "common/vpl/ast.h"
 
+/* The caller owns the result and frees it with program_free(). */
 struct program *emit_run(struct front *front, const struct ast *ast);
 
-/* ---- between the emitter's files ------------------------------------------------------------------------------------ */
+/* ---- Internal to the emitter ---- */
 
-struct path_set {             /* what one stream or function reads: bit i is path i; grows */
+struct path_set { /* A growable bit set of the field paths that a stream or function reads. */
     uint64_t *words;
     uint32_t words_count;
     bool is_all;
 };
 
-struct loop {                 /* innermost last */
-    uint32_t next;            /* where `continue` jumps */
-    LIST_OF(uint32_t) breaks; /* jumps to patch */
+struct loop { /* A loop whose body is being emitted. */
+    uint32_t next; /* The jump target of `continue`. */
+    LIST_OF(uint32_t) breaks; /* Jumps that must be patched to the end of the loop. */
 };
 
-struct kept {                 /* of the events that a joined event or a match is made of */
+struct kept { /* The values that a join or sequence stores from its input events. */
     LIST_OF(struct program_capture) captures;
     LIST_OF(struct program_part_read) reads;
 };
 struct matching {             /* the sequence that is being emitted */
     const struct match *match;
-    uint32_t group, steps_from, steps_to;     /* whose steps a name may mean */
+    uint32_t group, steps_from, steps_to; /* The current AND group and its step range, in which names are resolved. */
     struct kept kept;
 };
 
-struct table {                /* what expressions read of its rows */
-    struct program_table *out;                /* complete at the end */
+struct table { /* A lookup table and the columns that expressions read from it. */
+    struct program_table *out; /* Completed by emit_tables(). */
     LIST_OF(struct program_capture) columns;
-    LIST_OF(uint32_t) ids;    /* of these, among those of all tables */
+    LIST_OF(uint32_t) ids; /* An id for each column, unique across all tables. */
 };
-struct lookup {               /* that was emitted: its columns are known when all that can read them is */
+struct lookup { /* An emitted .lookup. Its columns are filled in after all streams have been emitted. */
     struct program_lookup *out;
     uint32_t stream;
 };
 
 struct emitter {
-    struct front *front;      /* growing lists live in its arena and are copied at the end */
+    struct front *front; /* The lists below grow in front->arena and are copied into the program at the end. */
     const struct ast *ast;
     struct program *program;
     LIST_OF(struct instruction) instructions;
@@ -51,51 +52,57 @@ struct emitter {
     LIST_OF(struct program_operator) emits;
     LIST_OF(struct program_type) types;
     LIST_OF(struct loop) loops;
-    LIST_OF(struct program_clause) clauses;   /* of the condition being emitted */
+    LIST_OF(struct program_clause) clauses; /* Clauses of the condition being emitted. */
     struct map constant_ids;  /* bytes of the constant -> index + 1 */
     struct map field_ids;
-    struct map path_ids;      /* segments joined by "." -> index + 1 */
+    struct map path_ids; /* Maps the length-prefixed segments of a path to its index + 1. */
     struct map type_ids;
-    LIST_OF(struct program_part) parts;       /* of the global being emitted */
-    struct path_set *reads;   /* of the stream or function being emitted; NULL in globals */
-    struct path_set *own_reads;               /* of the stream: `reads` may be those of its matches */
-    struct path_set *function_reads;          /* index as in ast.functions */
-    struct matching *matching;                /* NULL: none */
-    LIST_OF(struct table) tables;             /* of .lookup */
+    LIST_OF(struct program_part) parts; /* Subexpressions of the global initializer being emitted. */
+    struct path_set *reads; /* Paths read by the current stream or function. NULL while emitting globals. */
+    /* Paths read by the current stream. Differs from `reads` while that collects the reads of a match or joined
+     * event. */
+    struct path_set *own_reads;
+    struct path_set *function_reads; /* Paths read by each function, indexed like ast.functions. */
+    struct matching *matching; /* NULL unless a sequence is being emitted. */
+    LIST_OF(struct table) tables;
     LIST_OF(struct lookup) lookups;
     uint32_t columns_count;
-    struct path_set *found;   /* ids of columns that the stream being emitted reads; NULL: it is none */
-    uint32_t stream;          /* its index */
+    struct path_set *found; /* Ids of the table columns that the current stream reads. NULL outside streams. */
+    uint32_t stream; /* Index of the current stream. */
     uint32_t code_start;
-    uint32_t depth;           /* values on the stack here */
+    uint32_t depth; /* Operand stack depth at the current instruction. */
     uint32_t depth_max;
 };
 
-/* emit.c */
+/* ---- Instructions and tables (emit.c) ---- */
 uint32_t emit_op(struct emitter *e, enum opcode opcode, uint32_t a, uint32_t b, int32_t depth_change);
 uint32_t emit_here(const struct emitter *e);
-void emit_patch(struct emitter *e, uint32_t jump);            /* the jump goes to here */
+void emit_patch(struct emitter *e, uint32_t jump); /* Sets the target of `jump` to the next instruction. */
 void emit_begin(struct emitter *e);
-struct program_code emit_end(struct emitter *e);              /* adds OP_RETURN unless it is already the last */
+/* Ends a code range. Adds OP_RETURN if a value is left on the stack. */
+struct program_code emit_end(struct emitter *e);
 uint32_t emit_constant(struct emitter *e, struct constant constant);
 uint32_t emit_path(struct emitter *e, const struct text *segments, uint32_t count);
-void *emit_keep(struct emitter *e, const void *items, uint32_t count, size_t size_bytes);      /* a copy in the program */
+/* Copies an array into the program's arena. Returns NULL if `count` is 0. */
+void *emit_keep(struct emitter *e, const void *items, uint32_t count, size_t size_bytes);
 struct text emit_text(struct emitter *e, struct text text);
 void path_set_put(struct emitter *e, struct path_set *set, uint32_t at);
 static inline bool path_set_has(const struct path_set *set, uint32_t at) { return at / 64 < set->words_count && (set->words[at / 64] >> (at % 64) & 1) != 0; }
 void emit_read_path(struct emitter *e, uint32_t path);
 void emit_read_function(struct emitter *e, uint32_t function);
-bool path_set_add(struct emitter *e, struct path_set *set, const struct path_set *more);      /* true if it grew */
+/* Adds the paths of `more` to `set`. Returns true if `set` changed. */
+bool path_set_add(struct emitter *e, struct path_set *set, const struct path_set *more);
 struct program_reads emit_reads(struct emitter *e, const struct path_set *set);
 
 static inline bool is_looked_up(const struct expr *name) { return name->kind == EXPR_NAME && name->resolved == RESOLVED_LOOKED_UP; }
 
-/* emit_expr.c */
-struct program_code emit_expr_code(struct emitter *e, const struct expr *expr);      /* NULL: no code */
-/* The path that the expression is as a whole, or NONE. */
+/* ---- Expressions and functions (emit_expr.c) ---- */
+/* Compiles an expression. Returns an empty code range if `expr` is NULL. */
+struct program_code emit_expr_code(struct emitter *e, const struct expr *expr);
+/* Returns the path index if `expr` is a plain field path, otherwise PROGRAM_NONE. */
 uint32_t emit_path_of(struct emitter *e, const struct expr *expr);
 struct program_argument emit_argument(struct emitter *e, const struct expr *expr);
-/* Calls whose results the operator hands in, in order: of aggregates, or prev(). */
+/* Calls of aggregates or prev(), in source order. The operator supplies their results through OP_GIVEN. */
 struct given_calls {
     struct emitter *e;
     struct expr **items;
@@ -103,26 +110,32 @@ struct given_calls {
 };
 void emit_find_given(struct given_calls *calls, struct expr *expr);
 uint32_t emit_predicate(struct emitter *e, const struct expr *expr);
-/* What `opcode` is as a comparison, perhaps with the sides exchanged; false: it is none. */
+/* Converts a comparison opcode to a predicate kind, with the operands swapped if `is_mirrored`. Returns false for other
+ * opcodes. */
 bool emit_comparison_kind(enum opcode opcode, bool is_mirrored, enum predicate_kind *out);
 void emit_functions(struct emitter *e);
 void emit_loads(struct emitter *e);
 
-/* emit_match.c */
+/* ---- Sequences, joins and lookups (emit_match.c) ---- */
 struct program_operator emit_join(struct emitter *e, const struct stream_decl *stream, const struct path_set *reads);
 struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint32_t input);
-/* `found`: by stream, what it and all that its events can reach read of tables. */
+/* Completes the lookup tables. `found[i]` holds the columns read by stream i and its downstream streams. */
 void emit_tables(struct emitter *e, const struct path_set *found);
-/* Pushes `table`, `table.a.b`: what .lookup found there. `is_asked`: it is enough to know whether there is something. */
+/* Emits code that pushes a .lookup row or one of its fields. segments[0] is the table name. With `is_existence_test`,
+ * the code only tests whether a row was found. */
 void emit_looked_up(struct emitter *e, const struct text *segments, uint32_t count, bool is_asked);
-/* `reads` is what the rest of the chain reads of a match. */
+/* Emits one alternative of a sequence. `reads` holds the paths that downstream operators read from a match. */
 struct program_operator emit_match(struct emitter *e, const struct stream_decl *decl, const struct program_stream *stream, const struct match *match,
                                    const struct path_set *reads);
-uint32_t emit_captured(struct emitter *e, struct text name, const struct text *member);       /* member NULL: the whole event */
-uint32_t emit_captured_count(struct emitter *e, struct text name);   /* of events of a loop; NONE: it is none */
+/* Returns the capture index for a field of step `name`, or for its whole event if `member` is NULL. */
+uint32_t emit_captured(struct emitter *e, struct text name, const struct text *member);
+/* Returns the capture index for the event count of a repeated step, or PROGRAM_NONE if `name` is not one. */
+uint32_t emit_captured_count(struct emitter *e, struct text name);
 
-/* emit_stream.c */
+/* ---- Streams (emit_stream.c) ---- */
 void emit_streams(struct emitter *e);
 struct program_code emit_condition(struct emitter *e, const struct expr *condition, uint32_t *predicate);
-struct expr *emit_joined(struct emitter *e, enum opcode opcode, const struct expr_list *operands);    /* by `and` or `or` */
-uint32_t emit_input_of(struct emitter *e, const struct program_stream *stream, const struct step *step);      /* index into its inputs */
+/* Combines the operands into one `and` or `or` expression. */
+struct expr *emit_joined(struct emitter *e, enum opcode opcode, const struct expr_list *operands);
+/* Returns the index of the stream input that feeds `step`. */
+uint32_t emit_input_of(struct emitter *e, const struct program_stream *stream, const struct step *step);

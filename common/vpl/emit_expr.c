@@ -1,4 +1,4 @@
-/* Expressions -> code. Every function leaves exactly one more value on the stack. */
+/* Generates bytecode for expressions, functions and globals. The code of an expression pushes exactly one value. */
 #include "common/vpl/emit.h"
 
 static void emit_expr(struct emitter *e, const struct expr *expr);
@@ -6,7 +6,7 @@ static bool emit_array_constant(struct emitter *e, const struct expr *expr, uint
 
 /* ==== expressions =================================================================================================== */
 
-#define PATH_SEGMENTS_MAX 16u /* deeper members are read one by one behind the path */
+#define PATH_SEGMENTS_MAX 16u /* Fields nested more deeply are read with one OP_MEMBER per extra level. */
 
 static void emit_literal(struct emitter *e, const struct constant *literal)
 {
@@ -23,7 +23,7 @@ static bool literal_constant(struct emitter *e, const struct expr *expr, uint32_
     return true;
 }
 
-/* An array of literals only is itself a constant. */
+/* Stores an array that contains only literals as a single constant. */
 static bool emit_array_constant(struct emitter *e, const struct expr *expr, uint32_t *out)
 {
     uint32_t count = expr->operands.count;
@@ -54,7 +54,7 @@ static void emit_array(struct emitter *e, const struct expr *expr)
     emit_op(e, OP_ARRAY, count, 0, 1 - (int32_t)count);
 }
 
-/* Keys are known here, so whether any is repeated need not be found out for each event. */
+/* Duplicate keys are detected at compile time, so that the VM does not have to check for them on each event. */
 static void emit_map(struct emitter *e, const struct expr *expr)
 {
     uint32_t count = expr->entries.count;
@@ -76,7 +76,8 @@ static void emit_event_name(struct emitter *e, struct text name)
     else emit_op(e, text_is(name, "timestamp") ? OP_TIMESTAMP : OP_FIELD, emit_path(e, &name, 1), 0, 1);
 }
 
-/* In the condition of a step: the event that another step has taken, unless the current one has a field of that name. */
+/* In a step condition, pushes the event matched by an earlier step. A field of the current event with the same name
+ * takes precedence. */
 static void emit_part(struct emitter *e, const struct expr *expr)
 {
     uint32_t end = 0;
@@ -99,12 +100,13 @@ static void emit_name(struct emitter *e, const struct expr *expr)
     case RESOLVED_EVENT_TYPE:
     case RESOLVED_TIMESTAMP:
     case RESOLVED_QUALIFIER: emit_event_name(e, expr->name); return;
-    case RESOLVED_ITEM: break;                              /* inside of prev(), which is read as a whole */
+    case RESOLVED_ITEM: break; /* Occurs only inside prev(), whose argument is not emitted here. */
     }
     UNREACHABLE();
 }
 
-/* The members that make a path from the front; *used: how many suffixes it takes. 0: no path. */
+/* Extracts the field path at the start of an access. Returns the number of segments, or 0 if there is no path. Sets
+ * *used to the number of suffixes consumed. */
 static uint32_t path_segments(const struct expr *access, struct text *segments, uint32_t *used)
 {
     const struct expr *first = access->operands.items[0];
@@ -168,7 +170,7 @@ static void emit_access(struct emitter *e, const struct expr *expr)
 
 /* ---- operators ------------------------------------------------------------------------------------------------------ */
 
-/* and, or, ??: each operand but the last may decide; all such jumps meet behind the last one. */
+/* Emits `and`, `or` or `??`. Each operand except the last can short-circuit to the end of the chain. */
 static void emit_short_circuit(struct emitter *e, const struct expr *expr, enum opcode opcode)
 {
     uint32_t last = expr->operands.count - 1;
@@ -195,7 +197,8 @@ static void emit_chain(struct emitter *e, const struct expr *expr)
         emit_expr(e, expr->operands.items[i]);
         if (opcode != OP_POWER) emit_op(e, expr->links.items[i - 1].opcode, 0, 0, -1);
     }
-    for (uint32_t i = 1; opcode == OP_POWER && i < count; i++) emit_op(e, OP_POWER, 0, 0, -1);     /* right-associative */
+    /* `**` is right-associative. */
+    for (uint32_t i = 1; opcode == OP_POWER && i < count; i++) emit_op(e, OP_POWER, 0, 0, -1);
 }
 
 static void emit_if(struct emitter *e, const struct expr *expr)
@@ -203,18 +206,20 @@ static void emit_if(struct emitter *e, const struct expr *expr)
     emit_expr(e, expr->operands.items[0]);
     uint32_t otherwise = emit_op(e, OP_JUMP_UNLESS_TRUE, 0, 0, -1);
     emit_expr(e, expr->operands.items[1]);
-    uint32_t end = emit_op(e, OP_JUMP, 0, 0, -1);             /* the value stays for those who jump; the other branch brings its own */
+    /* Count the `then` value as popped, because the `else` branch pushes its own value. */
+    uint32_t end = emit_op(e, OP_JUMP, 0, 0, -1);
     emit_patch(e, otherwise);
     emit_expr(e, expr->operands.items[2]);
     emit_patch(e, end);
 }
 
-/* `len(b)`, where `b` is a loop, needs no events but their number: if the current event has no field `b`. */
+/* Optimizes `len(b)` for a repeated step `b` to read a counter, so that its events need not be stored. A field `b` of
+ * the current event still takes precedence. */
 static bool emit_length(struct emitter *e, const struct expr *call)
 {
     const struct expr *of = call->builtin == BUILTIN_LEN && call->operands.count == 1 ? call->operands.items[0] : NULL;
     if (of == NULL || of->kind != EXPR_NAME) return false;
-    if (of->resolved == RESOLVED_FIELD && of->is_loop) {    /* of a match */
+    if (of->resolved == RESOLVED_FIELD && of->is_loop) { /* The current event is a completed match. */
         struct text path[] = { of->name, TEXT(PROGRAM_LENGTH_MEMBER) };
         emit_op(e, OP_FIELD, emit_path(e, path, 2), 0, 1);
         return true;
@@ -314,11 +319,11 @@ void emit_find_given(struct given_calls *calls, struct expr *expr)
     expr_visit(expr, collect_given, calls);
 }
 
-/* ---- comparisons of a path with a constant or global: the engine evaluates these without the machine ---------------- */
+/* ---- Predicates that the engine evaluates without the VM ---- */
 static const struct {
     enum opcode opcode;
     enum predicate_kind kind;
-    enum predicate_kind mirrored;             /* with the sides exchanged */
+    enum predicate_kind mirrored; /* The equivalent comparison with the operands swapped. */
 } comparisons[] = {
     { OP_EQUAL, PREDICATE_EQUAL, PREDICATE_EQUAL },
     { OP_NOT_EQUAL, PREDICATE_NOT_EQUAL, PREDICATE_NOT_EQUAL },
@@ -340,7 +345,7 @@ static struct predicate node(enum predicate_kind kind)
                                .child = PROGRAM_NONE, .next = PROGRAM_NONE };
 }
 
-/* false: neither a constant nor a global */
+/* Sets the value to compare with. Returns false unless `value` is a constant or a global. */
 static bool set_value(struct emitter *e, struct predicate *leaf, const struct expr *value)
 {
     if (value->kind == EXPR_LITERAL) {
@@ -385,7 +390,7 @@ static uint32_t comparison(struct emitter *e, const struct expr *expr)
 
 static uint32_t of_expr(struct emitter *e, const struct expr *expr);
 
-/* and, or, not: every operand must have a form of its own. */
+/* Builds an `and`, `or` or `not` node. Returns PROGRAM_NONE if an operand cannot be expressed as a predicate. */
 static uint32_t combined(struct emitter *e, const struct expr *expr, enum predicate_kind kind)
 {
     struct predicate parent = node(kind);
@@ -424,7 +429,7 @@ uint32_t emit_predicate(struct emitter *e, const struct expr *expr)
 }
 
 /* ==== functions and globals ========================================================================================= */
-/* Functions and globals. A function's value is decided by position: the last statement is emitted so that it returns. */
+/* If `is_tail` is set, the block ends the function, which returns the value of the block's last statement. */
 
 static void emit_block(struct emitter *e, const struct block *block, bool is_tail);
 
@@ -435,7 +440,7 @@ static void emit_return(struct emitter *e, const struct expr *expr)
     emit_op(e, OP_RETURN, 0, 0, -1);
 }
 
-/* is_tail: the value of its last statement is returned. */
+/* If `is_tail` is set, each branch returns the value of its last statement. */
 static void emit_if_stmt(struct emitter *e, const struct stmt *stmt, bool is_tail)
 {
     uint32_t *ends = arena_alloc(&e->front->arena, stmt->branches.count * sizeof *ends);
@@ -461,7 +466,7 @@ static struct loop *innermost(struct emitter *e)
     return &e->loops.items[e->loops.count - 1];
 }
 
-/* The body, the jump back, and where `break` and the end of the loop meet. */
+/* Emits the loop body and the backward jump, then patches the loop exit and all `break` jumps. */
 static void emit_loop_body(struct emitter *e, const struct stmt *stmt, uint32_t exit)
 {
     emit_block(e, &stmt->block, false);
@@ -488,7 +493,8 @@ static void emit_for(struct emitter *e, const struct stmt *stmt)
     emit_loop_body(e, stmt, loop.next);
 }
 
-/* A turn counts once its condition is true: a loop of exactly the allowed turns does not reach the limit. */
+/* An iteration is counted after its condition passes, so a loop with exactly the maximum number of iterations does not
+ * hit the limit. */
 static void emit_while(struct emitter *e, const struct stmt *stmt)
 {
     emit_op(e, OP_WHILE, 0, stmt->loop_slot, 0);
@@ -565,7 +571,7 @@ static void emit_block(struct emitter *e, const struct block *block, bool is_tai
 
 /* ---- functions and globals ------------------------------------------------------------------------------------------ */
 
-/* What a function reads, those it calls included: `reads` holds the direct part until it is spread. */
+/* Adds the paths read by each function to its callers until a fixed point is reached. */
 static void spread_reads(struct emitter *e)
 {
     for (bool has_grown = true; has_grown;) {

@@ -1,15 +1,17 @@
-/* Sequences. A condition is taken apart: what is said of the event alone needs asking only once, however many runs there are; a comparison
- * of a field with a captured one needs no machine. Captures are what later conditions and the rest of the chain read, and nothing more. */
+/* Emits joins, lookups and sequences.
+ *
+ * A step condition is split into its conjuncts. Those that depend only on the incoming event are evaluated once for all
+ * runs (partial matches). Comparisons of a field with a captured value bypass the VM. A run captures only the values
+ * that later conditions and downstream operators read. */
 #include <stdlib.h>
 
 #include "common/vpl/emit.h"
 
 /* ==== joins and lookups ============================================================================================= */
-/* Operators that bring events together: joins (8) and lookups (5.4). */
 
 /* ---- keys ------------------------------------------------------------------------------------------------------------ */
 
-/* `A.k`, read from an event of A, where it is `k`. */
+/* Compiles the join key `A.k` as the field `k`, for evaluation on an event of side A. */
 static struct program_argument own_field(struct emitter *e, const struct expr *field)
 {
     struct expr name = *field->operands.items[0], own = *field, *names[] = { &name };
@@ -41,7 +43,7 @@ static const struct program_side *emit_sides(struct emitter *e, const struct str
     return sides;
 }
 
-/* ---- what is kept of the events ------------------------------------------------------------------------------------- */
+/* ---- Captured values ---- */
 
 static void keep_field(struct emitter *e, struct kept *kept, uint32_t part, const struct text *segments, uint32_t count, bool is_of_part)
 {
@@ -51,10 +53,11 @@ static void keep_field(struct emitter *e, struct kept *kept, uint32_t part, cons
     PUSH(e->front, &kept->captures, capture);
 }
 
-/* `A.x`, `A`, or `x`: that is the field of the first part that has it. */
+/* Adds the captures needed to read the path `A.x`, `A` or `x`. An unqualified `x` refers to the first part that has
+ * that field. */
 static void keep_path(struct emitter *e, struct kept *kept, const struct text *names, uint32_t count, uint32_t index)
 {
-    struct program_path path = e->paths.items[index];       /* the list may move */
+    struct program_path path = e->paths.items[index]; /* Copy the path, because the list may be reallocated. */
     struct program_part_read read = { .path = index, .capture = kept->captures.count, .captures_count = 1 };
     uint32_t part = 0;
     while (part < count && !text_equal(names[part], path.segments[0])) part++;
@@ -69,7 +72,8 @@ static void keep_path(struct emitter *e, struct kept *kept, const struct text *n
     PUSH(e->front, &kept->reads, read);
 }
 
-/* By name: paths are numbered as the whole program mentions them, and another stream changes nothing about what this one remembers. */
+/* Orders paths by name. Path indexes depend on the whole program, and editing another stream must not change the layout
+ * of this stream's state. */
 static int compare_paths(const void *a, const void *b, void *self)
 {
     const struct emitter *e = self;
@@ -80,7 +84,7 @@ static int compare_paths(const void *a, const void *b, void *self)
     }
     return (int)x->segments_count - (int)y->segments_count;
 }
-/* Adds what `reads` needs of the events with these names, one behind the other. */
+/* Appends the captures that `reads` requires from the parts in `names`. */
 static void emit_kept(struct emitter *e, const struct path_set *reads, const struct text *names, uint32_t count, struct kept *kept)
 {
     for (uint32_t i = 0; i < count && reads->is_all; i++)
@@ -145,7 +149,7 @@ void emit_looked_up(struct emitter *e, const struct text *segments, uint32_t cou
 {
     struct path_set *reads = e->reads;
     uint32_t table = table_of(e, segments[0]), column = PROGRAM_ASKED;
-    e->reads = e->own_reads;                                /* not of the current event */
+    e->reads = e->own_reads; /* The path is read from the table row, not from the current event. */
     if (!is_asked) column = column_of(e, &e->tables.items[table], segments + 1, count - 1);
     if (!is_asked && e->found != NULL) path_set_put(e, e->found, e->tables.items[table].ids.items[column]);
     e->reads = reads;
@@ -183,7 +187,7 @@ static int compare_columns(const void *a, const void *b, void *self)
     if (x->kind != y->kind || x->path == PROGRAM_NONE) return (int)x->kind - (int)y->kind;
     return compare_paths(&x->path, &y->path, (void *)(uintptr_t)by->e);
 }
-/* A lookup keeps the columns that are read behind it. */
+/* Selects the columns that a lookup stores, which are those read downstream of it. */
 static void emit_columns(struct emitter *e, const struct table *table, const struct path_set *found, struct program_lookup *lookup)
 {
     uint32_t count = 0, *places = arena_alloc(&e->program->arena, (table->columns.count + 1) * sizeof *places);
@@ -246,7 +250,7 @@ static uint32_t step_named(const struct matching *matching, struct text name)
 uint32_t emit_captured(struct emitter *e, struct text name, const struct text *member)
 {
     uint32_t step = step_named(e->matching, name);
-    INVARIANT(step != PROGRAM_NONE);                        /* the checker has found it */
+    INVARIANT(step != PROGRAM_NONE); /* The checker has resolved the name. */
     if (member != NULL) return capture_member(e, e->matching, step, *member);
     return add_capture(e, e->matching, (struct program_capture){ .kind = PROGRAM_CAPTURE_EVENT, .step = step, .path = PROGRAM_NONE });
 }
@@ -258,7 +262,8 @@ uint32_t emit_captured_count(struct emitter *e, struct text name)
     return add_capture(e, e->matching, (struct program_capture){ .kind = PROGRAM_CAPTURE_COUNT, .step = step, .path = PROGRAM_NONE });
 }
 
-/* Every loop is counted, for its limit; one that comes first forgets what is too old. */
+/* Captures the event count of every repeated step to enforce its limit. A repeated first step also captures event
+ * times, so that old events can expire. */
 static void capture_loops(struct emitter *e, struct matching *matching)
 {
     for (uint32_t i = 0; i < matching->match->steps.count; i++) {
@@ -284,7 +289,7 @@ static bool find_part(void *self, struct expr *expr)
     return !search->is_found;
 }
 
-/* Does it read a captured event: that of `name`, or any if that is empty? */
+/* True if `expr` reads the captured event `name`, or any captured event if `name` is empty. */
 static bool has_part(struct expr *expr, struct text name)
 {
     struct part_search search = { .name = name };
@@ -299,7 +304,7 @@ static void split(struct emitter *e, struct expr *expr, struct expr_list *out)
     if (!is_and) PUSH(e->front, out, expr);
 }
 
-/* `a.x`: the member, or NULL. */
+/* Returns the field name if `expr` has the form `a.x` for a captured event `a`, otherwise NULL. */
 static const struct text *captured_member(const struct expr *expr)
 {
     bool is_part = expr->kind == EXPR_ACCESS && expr->operands.items[0]->kind == EXPR_NAME && expr->operands.items[0]->resolved == RESOLVED_PART;
@@ -352,7 +357,7 @@ static void emit_conditions(struct emitter *e, const struct step *step, struct p
 
 /* ---- steps ----------------------------------------------------------------------------------------------------------- */
 
-/* Conditions see the events of their own group. */
+/* Restricts name resolution to the AND group that contains `step`. */
 static void enter_group(struct matching *matching, uint32_t step)
 {
     const struct match *match = matching->match;
@@ -362,7 +367,7 @@ static void enter_group(struct matching *matching, uint32_t step)
     matching->steps_to = matching->group + 1 < match->groups.count ? match->groups.items[matching->group + 1] : match->steps.count;
 }
 
-/* Two groups may have a step of the same name: the first is the one that is seen. */
+/* Returns the name of a step in the match. If steps of different AND groups share a name, only the first keeps it. */
 static struct text part_name(struct emitter *e, const struct match *match, uint32_t step)
 {
     struct text name = match->steps.items[step].step.alias.text;
@@ -409,9 +414,9 @@ static struct program_negation *emit_negations(struct emitter *e, struct matchin
     return negations;
 }
 
-/* ---- links ----------------------------------------------------------------------------------------------------------- */
+/* ---- Indexing runs by a correlation field (see program_match.links) ---- */
 
-/* The index of the condition's comparison `path == capture`; or NONE. */
+/* Returns the index of the comparison `path == capture` in the condition, or PROGRAM_NONE. */
 static uint32_t equality_with(const struct program_condition *condition, uint32_t capture)
 {
     for (uint32_t i = 0; i < condition->comparisons_count; i++)

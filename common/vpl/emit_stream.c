@@ -1,10 +1,10 @@
-/* Streams: inputs, operators, who feeds whom. */
+/* Emits the inputs and operators of each stream, and links streams to their consumers. */
 #include "common/base/bytes.h"
 #include "common/vpl/emit.h"
 
 /* ==== windows ======================================================================================================= */
-/* Windows and aggregates. Code of arguments runs when an event enters the window; that of the items when there is a result, and reads
- * what the aggregates are then as given values: 0 is the partition key, i + 1 aggregate i. */
+/* The arguments of an aggregate are evaluated when an event enters the window. The output fields are evaluated when the
+ * window produces a result. They use OP_GIVEN to read the partition key (index 0) and aggregate i (index i + 1). */
 
 static uint32_t add_argument(struct emitter *e, struct program_window *window, struct program_argument *arguments, const struct expr *expr)
 {
@@ -66,12 +66,13 @@ static void emit_results(struct emitter *e, const struct op *op, struct program_
     out->items_count = (uint32_t)(next - items);
 }
 
-/* `.window`, or `.aggregate` without one; `aggregate` is the one that follows, or NULL. */
+/* Emits a window operator. `op` is a .window, or an .aggregate without a window. `aggregate` is the associated
+ * .aggregate, or NULL. */
 static struct program_operator emit_window(struct emitter *e, const struct stream_decl *stream, const struct op *op, const struct op *aggregate)
 {
     struct program_operator out = { .kind = OPERATOR_WINDOW, .predicate = PROGRAM_NONE, .path = PROGRAM_NONE, .type = emit_text(e, stream->name.text) };
     struct program_window *window = arena_zalloc(&e->program->arena, sizeof *window);
-    *window = op->window;                                   /* of `.aggregate`: zeros, which is PROGRAM_WINDOW_ALL */
+    *window = op->window; /* For an .aggregate without a window, this is zeroed, which means PROGRAM_WINDOW_ALL. */
     window->has_aggregate = aggregate != NULL;
     for (uint32_t i = 0; window->kind == PROGRAM_WINDOW_WHILE && i < op->args.count; i++) window->value = emit_argument(e, op->args.items[i].value);
     if (aggregate != NULL) {
@@ -79,17 +80,19 @@ static struct program_operator emit_window(struct emitter *e, const struct strea
         if (aggregate->group != NULL) window->group = emit_argument(e, aggregate->group);
         emit_results(e, aggregate, &out);
     } else {
-        e->reads->is_all = true;                            /* what is released is the whole event */
+        e->reads->is_all = true; /* Without .aggregate, the window releases whole events. */
     }
     out.window = window;
     return out;
 }
 
 /* ==== prev() and changed ============================================================================================ */
-/* What looks back. For prev() an operator of its own, in front of the one whose expressions call it, remembers what they need and hands it in.
- * It evaluates each `e` of a prev(e) once; an item that is asked for by its name is evaluated there, too, and only read where it stands. */
+/* prev() is implemented by an extra operator, inserted before the operator that calls it. The extra operator evaluates
+ * each prev() argument once per event and stores its history. It also evaluates any list item that prev() refers to,
+ * and the calling operator reuses that result. */
 
-#define SHARED_SEARCHED_MAX 64u /* among so many values an equal one is looked for: the time stays linear in the source */
+/* Limits the search for duplicate prev() arguments, to keep the compile time linear. */
+#define SHARED_SEARCHED_MAX 64u
 
 struct recalled {
     LIST_OF(struct expr *) values;
@@ -105,7 +108,8 @@ static uint32_t find_value(struct emitter *e, struct recalled *recalled, struct 
     return recalled->values.count - 1;
 }
 
-/* An item that is remembered is evaluated by now; if it is just a path, reading it again costs nothing. */
+/* Rewrites an item to reuse the value that the prev operator computed. A plain field path is left alone, because it is
+ * cheap to read again. */
 static void read_given(struct emitter *e, const struct op *op, const struct expr *name, uint32_t given)
 {
     struct arg *item = &op->args.items[name->index];
@@ -115,7 +119,7 @@ static void read_given(struct emitter *e, const struct op *op, const struct expr
     item->value = read;
 }
 
-/* false: its expressions do not call prev() */
+/* Emits the prev operator for `op`. Returns false if `op` does not call prev(). */
 static bool emit_recall(struct emitter *e, const struct op *op, struct program_operator *out)
 {
     struct given_calls calls = { .e = e };
@@ -180,7 +184,7 @@ static struct text clause_text(struct emitter *e, const struct expr *clause)
     return emit_text(e, text_builder_view(&line));
 }
 
-#define TERMS_MAX 8u /* shown of one clause */
+#define TERMS_MAX 8u /* Maximum number of terms shown for one clause. */
 
 struct terms {
     struct emitter *e;
@@ -188,7 +192,8 @@ struct terms {
     uint32_t count;
 };
 
-/* `table is null` reads nothing of a row, and must not begin to: programs with clauses remember the same as those without. */
+/* Collects the prev() calls and table reads of a clause. `table is null` is skipped, because reading the row would add
+ * a column. Compiling with clauses must not change the state layout. */
 static bool collect_term(void *self, struct expr *expr)
 {
     struct terms *terms = self;
@@ -219,7 +224,7 @@ static void emit_clauses(struct emitter *e, struct expr *expr, uint32_t branch)
     PUSH(e->front, &e->clauses, clause);
 }
 
-/* Of conditions of which one must be true. NULL: nobody asks for them. */
+/* Emits the clauses of one or more alternative conditions. Returns NULL unless vpl_options.has_clauses is set. */
 static const struct program_clause *keep_clauses(struct emitter *e, const struct expr_list *conditions, uint32_t *count)
 {
     if (!e->front->options->has_clauses) return NULL;
@@ -329,7 +334,7 @@ static struct program_operator emit_operator(struct emitter *e, const struct str
     }
 }
 
-/* `op`, a window or aggregate, takes what belongs to it: returns the last of its operators. */
+/* Emits a .window together with its .aggregate, or either one alone. Returns the last AST operator consumed. */
 static const struct op *emit_windowed(struct emitter *e, const struct stream_decl *stream, const struct op *op, struct program_operator *out)
 {
     const struct op *last = op, *end = stream->ops.items + stream->ops.count;
@@ -360,7 +365,7 @@ static struct program_input input_of(struct emitter *e, const struct step *step)
     return input;
 }
 
-/* `timestamp` is the member and nothing else: the event has no time yet. */
+/* In `time:`, the name `timestamp` always means the payload field, because the event has no time yet. */
 static struct program_argument emit_time(struct emitter *e, struct expr *time)
 {
     if (time->kind == EXPR_NAME && time->resolved == RESOLVED_TIMESTAMP) time->resolved = RESOLVED_FIELD;
@@ -401,7 +406,8 @@ struct expr *emit_joined(struct emitter *e, enum opcode opcode, const struct exp
     return chain;
 }
 
-/* All branches of one source as one condition: the event is delivered once, however many accept it. */
+/* Combines the conditions of all merge branches with the same source. An event is delivered once even if several
+ * branches accept it. */
 static void emit_branches(struct emitter *e, const struct stream_decl *stream, uint32_t first, struct program_input *input)
 {
     struct expr_list conditions = { 0 };
@@ -440,7 +446,7 @@ uint32_t emit_input_of(struct emitter *e, const struct program_stream *stream, c
     return at;
 }
 
-/* Of a sequence or join: one for each source. The rows of a .lookup come by an input of their own. */
+/* Creates one input per distinct source of a sequence or join. Lookup tables get separate inputs in emit_table(). */
 static uint32_t emit_steps_inputs(struct emitter *e, const struct stream_decl *stream, struct program_input *inputs)
 {
     uint32_t count = 0;
@@ -470,14 +476,14 @@ static bool has_sink(const struct program_stream *stream)
     return false;
 }
 
-/* Behind these operators the event of the source is gone. */
+/* True if the operator replaces its input with a new event. */
 static bool is_rebuilding(const struct program_operator *op)
 {
     bool has_window = op->kind == OPERATOR_WINDOW && op->window->has_aggregate;
     return op->kind == OPERATOR_SELECT || op->kind == OPERATOR_EMIT || op->kind == OPERATOR_PROCESS || has_window;
 }
 
-/* These publish or keep the event as it is. */
+/* True if the operator publishes or stores the whole event. */
 static bool is_taking_all(const struct program_operator *op)
 {
     return op->kind == OPERATOR_TO || op->kind == OPERATOR_DEBOUNCE || op->kind == OPERATOR_THROTTLE;
@@ -494,7 +500,7 @@ static void emit_chain(struct emitter *e, const struct stream_decl *decl, struct
                        struct program_operator *operators)
 {
     if (decl->step.where != NULL) operators[out->operators_count++] = emit_where(e, decl->step.where);
-    if (decl->ops.count == 0) return;              /* items is NULL then, and C does not define NULL + 0 */
+    if (decl->ops.count == 0) return; /* `items` is NULL for an empty list, and NULL + 0 is undefined in C. */
     for (const struct op *op = decl->ops.items, *end = op + decl->ops.count; op < end; op++) {
         if (op->is_of_match || op->info->id == OP_ID_CONTEXT || is_of_from(op)) continue;
         struct program_operator *first = &operators[out->operators_count++], *next = first;
@@ -511,7 +517,8 @@ static void emit_chain(struct emitter *e, const struct stream_decl *decl, struct
     }
 }
 
-/* The chain comes first: what it reads of a match or a joined event is what the sequence or join has to keep. */
+/* Emits a sequence or join stream. The downstream operators are emitted first, because the fields that they read
+ * determine what must be captured. */
 static void emit_with_parts(struct emitter *e, const struct stream_decl *decl, struct program_stream *out, struct program_input *inputs,
                             struct program_operator *operators)
 {
@@ -553,14 +560,15 @@ static void emit_stream(struct emitter *e, const struct stream_decl *decl, struc
         if (operators[i].span.line == 0) operators[i].span = out->head;
 }
 
-/* 5.3: an end that nobody takes is an output, unless the stream is a bare type or `T.from(...)`. */
+/* A stream without consumers or a sink is an output of the program, unless it is only an event type or
+ * `T.from(...)`. */
 static bool is_terminal(const struct stream_decl *decl, const struct program_stream *stream)
 {
     bool is_bare = stream->operators_count == 0 && decl->source != SOURCE_MERGE && stream->inputs[0].kind != PROGRAM_INPUT_STREAM;
     return stream->consumers_count == 0 && !has_sink(stream) && !is_bare;
 }
 
-/* ---- who feeds whom ------------------------------------------------------------------------------------------------- */
+/* ---- Linking streams to their consumers ---- */
 
 struct feed_list {
     struct program_feed *items;
@@ -590,7 +598,7 @@ static void link_feeds(struct emitter *e, struct program_stream *streams, uint32
     }
 }
 
-/* What the events of a type may have to deliver: all that the streams they can reach read. Streams never form a cycle. */
+/* Adds the reads of all downstream streams to each stream's set. The stream graph has no cycles. */
 static void spread(struct emitter *e, const struct program_stream *streams, uint32_t count, struct path_set *sets)
 {
     for (bool has_grown = true; has_grown;) {
@@ -610,7 +618,8 @@ static void type_reads(struct emitter *e, const struct path_set *sets)
     }
 }
 
-/* A message whose member `type` has one of these names is of that type, even if nobody takes it. */
+/* Registers all declared event types and stream names. A message whose `type` field has one of these names gets that
+ * type, even if no stream reads it. */
 static void name_other_types(struct emitter *e)
 {
     for (uint32_t i = 0; i < e->ast->events.count; i++) {

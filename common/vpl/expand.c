@@ -1,13 +1,15 @@
-/* Loops in column 1 are written out and files imported, again and again until nothing of that is left: then what was inside of them has come to
- * column 1. The lexer finds them, so that nothing in a string or a comment is taken for one; what it says about text with holes is not said to
- * anybody. */
+/* Expands declaration loops and imports.
+ *
+ * Each pass expands the imports and the loops that start in column 1. Loop bodies are unindented, so the next pass
+ * finds nested loops. The lexer locates both constructs, which keeps strings and comments from being expanded. Its
+ * diagnostics are discarded here because the text still contains placeholders. */
 #include "common/vpl/expand.h"
 
 #include <inttypes.h>
 
 #include "common/vpl/lexer.h"
 
-struct piece {                /* of a body: text, or a hole in which the value is written */
+struct piece { /* A segment of a loop body: literal text, or a placeholder for the loop value. */
     struct text text;
     struct position at;
     bool is_hole;
@@ -15,10 +17,10 @@ struct piece {                /* of a body: text, or a hole in which the value i
 
 struct loop {
     const struct token *header;
-    const struct token *first;                /* of the body */
+    const struct token *first; /* The first token of the loop body. */
     const struct token *last;
     struct text name;
-    uint64_t from, count;     /* values */
+    uint64_t from, count; /* The first value and the number of iterations. */
     LIST_OF(struct piece) pieces;
 };
 
@@ -28,7 +30,7 @@ struct expansion {
     LIST_OF(struct seam) seams;
 };
 
-/* Cheap, for the many programs without. */
+/* A quick test that avoids an extra lexer pass for programs without loops or imports. */
 static bool may_have_any(struct text source)
 {
     if (source.length > 0 && memmem(source.data, source.length, "import", 6) != NULL) return true;
@@ -46,7 +48,8 @@ static bool begins_line(const struct token *token)
     return token->is_first && token->indent == 0;
 }
 
-/* `for V in N..M:` with a body that begins on a line of its own; anything else is left to the parser. `tokens` end with TOKEN_END. */
+/* Recognizes `for V in N..M:` followed by an indented body on a new line. Other forms are left to the parser. `tokens`
+ * must end with TOKEN_END. */
 static bool read_loop(const struct tokens *tokens, uint32_t at, struct loop *loop)
 {
     const struct token *t = &tokens->items[at];
@@ -68,7 +71,7 @@ static bool is_hole(const struct lexer *lexer, struct text name)
         && memcmp(lexer->at + 1, name.data, name.length) == 0;
 }
 
-/* A piece ends at a hole, at the end of a line, and at each seam of the text it is taken from. */
+/* Splits the loop body at placeholders, line ends and source map entries, and removes its indentation. */
 static void read_pieces(struct front *front, struct loop *loop)
 {
     struct lexer lexer = lexer_at(front, loop->first->from, loop->first->at);
@@ -107,7 +110,7 @@ static void add_seam(struct expansion *x, struct position at)
     PUSH(x->front, &x->seams, seam);
 }
 
-/* Text outside of loops, with the seams it has. */
+/* Copies a range of the source unchanged, together with its source map entries. */
 static void copy_between(struct expansion *x, uint32_t from, uint32_t to, struct position at)
 {
     const struct lexer lexer = lexer_at(x->front, from, at);
@@ -125,7 +128,7 @@ static bool check_size(struct expansion *x, const struct token *latest)
 {
     if (x->out.length <= LIMIT_VPL_EXPANDED_BYTES_MAX) return true;
     bool is_loop = text_is(latest->text, "for");
-    report(x->front, is_loop ? E092 : E093, latest->at, NULL, "%s make the program larger than %u KiB", is_loop ? "loops" : "imports",
+    report(x->front, is_loop ? E092 : E093, latest->at, NULL, "expanded %s make the program larger than the limit of %u KiB", is_loop ? "loops" : "imports",
            LIMIT_VPL_EXPANDED_BYTES_MAX >> 10);
     return false;
 }
@@ -136,12 +139,12 @@ static bool write_loop(struct expansion *x, struct loop *loop)
 {
     struct origin copy = origin_of(x->front, loop->header->at);
     if (copy.loops == LIMIT_VPL_LOOPS_NESTED_MAX) {
-        report(x->front, E092, loop->header->at, NULL, "loops nested deeper than %u", LIMIT_VPL_LOOPS_NESTED_MAX);
+        report(x->front, E092, loop->header->at, NULL, "declaration loops are nested more than %u levels deep", LIMIT_VPL_LOOPS_NESTED_MAX);
         return false;
     }
     if (loop->count > LIMIT_VPL_LOOP_VALUES_MAX) {
-        report(x->front, E092, loop->header->at, front_format(x->front, "at most %u", LIMIT_VPL_LOOP_VALUES_MAX),
-               "loop over %" PRIu64 " values", loop->count);
+        report(x->front, E092, loop->header->at, front_format(x->front, "the limit is %u", LIMIT_VPL_LOOP_VALUES_MAX),
+               "declaration loop has too many iterations: %" PRIu64, loop->count);
         return false;
     }
     copy = (struct origin){ .outer = loop->header->at.origin, .file = copy.file, .loops = copy.loops + 1, .imports = copy.imports, .name = loop->name };
@@ -163,7 +166,8 @@ static bool write_loop(struct expansion *x, struct loop *loop)
 
 /* ---- imports -------------------------------------------------------------------------------------------------------- */
 
-/* `import "path" [as NAME]` at the beginning of a line; the index of its last token, else 0. */
+/* Recognizes `import "path" [as NAME]` at the start of a line. Returns the index of its last token, or 0 if there is no
+ * import. */
 static uint32_t read_import(const struct tokens *tokens, uint32_t at)
 {
     const struct token *t = &tokens->items[at];
@@ -192,12 +196,12 @@ static bool write_import(struct expansion *x, const struct token *import)
     const char *why = NULL;
     uint32_t number = 0;
     if (origin.imports == LIMIT_VPL_IMPORTS_NESTED_MAX)
-        return cannot_import(x, import, front_format(x->front, "imports are nested deeper than %u", LIMIT_VPL_IMPORTS_NESTED_MAX));
+        return cannot_import(x, import, front_format(x->front, "imports are nested more than %u levels deep", LIMIT_VPL_IMPORTS_NESTED_MAX));
     const struct vpl_file *file = files->open(files->self, origin.file, import[1].text, &number, &why);
     if (file == NULL) return cannot_import(x, import, why);
     if (is_imported(x->front, number)) return true;
     if (file->source.length > LIMIT_VPL_SOURCE_BYTES_MAX)
-        return cannot_import(x, import, front_format(x->front, "larger than %u KiB", LIMIT_VPL_SOURCE_BYTES_MAX >> 10));
+        return cannot_import(x, import, front_format(x->front, "the file is larger than %u KiB", LIMIT_VPL_SOURCE_BYTES_MAX >> 10));
     PUSH(x->front, &x->front->imported, number);
     origin = (struct origin){ .outer = import->at.origin, .file = number, .loops = origin.loops, .imports = origin.imports + 1,
                               .name = text_of(front_format(x->front, "%s", file->name)), .is_file = true };
@@ -208,9 +212,9 @@ static bool write_import(struct expansion *x, const struct token *import)
     return check_size(x, import);
 }
 
-/* ---- both ----------------------------------------------------------------------------------------------------------- */
+/* ---- Expansion passes ---- */
 
-/* One round: all that stands in column 1 now. */
+/* Runs one pass, which expands the outermost loops and imports. */
 static bool write_out(struct expansion *x, const struct tokens *tokens, bool *has_any)
 {
     bool has_files = x->front->options->files != NULL && x->front->options->mode != VPL_DEPLOY, is_good = true;

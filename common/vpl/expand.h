@@ -1,8 +1,9 @@
-/* What is replaced as text before anybody else looks at the source: declaration loops (1.4), whose bodies have holes and are written out once
- * per value, and `import` (6.6), in whose place the file comes. */
+/* The preprocessor. It expands declaration loops and imports as text, before parsing. A loop body is copied once per
+ * value, with its placeholders filled in. An `import` is replaced by the contents of the file. */
 #pragma once
 
 #include "common/vpl/report.h"
 
-/* Changes front->source; its seams say where each piece of it was written. False after E092 or E093. */
+/* Replaces front->source with the expanded text and records the original positions in front->source_map. Returns false
+ * after reporting E092 or E093. */
 MUST_CHECK bool expand_source(struct front *front);

@@ -1,3 +1,4 @@
+/* Searches the graph of streams for feedback loops and event type mismatches. */
 #include "common/vpl/feedback.h"
 
 #include "common/base/limits.h"
@@ -5,23 +6,23 @@
 #include "common/base/topic.h"
 #include "common/base/url.h"
 
-struct node {                 /* a stream, and who takes what it passes on or publishes */
+struct node { /* A stream, with edges to the streams that receive its output directly or through a broker. */
     uint32_t program;         /* index into programs */
     const struct program_stream *stream;
     uint32_t *takers;         /* indexes of nodes */
     uint32_t takers_count;
-    uint32_t seen;            /* by the search for this node + 1 */
-    uint32_t listed;          /* among the takers of this node + 1 */
-    bool has_takers;          /* looked up already */
+    uint32_t seen; /* 1 + the goal node of the last search that visited this node. */
+    uint32_t listed; /* 1 + the last node that listed this node as a receiver. Prevents duplicate edges. */
+    bool has_takers; /* True once `receivers` has been computed. */
 };
 
 struct graph {
     const struct program *const *programs;
     uint32_t programs_count;
-    uint32_t *first;          /* node of each program's first stream */
+    uint32_t *first; /* Node index of each program's first stream. */
     struct node *nodes;
     uint32_t nodes_count;
-    uint64_t steps;           /* sources and takers looked at */
+    uint64_t steps; /* Work done so far, limited by LIMIT_FEEDBACK_STEPS_MAX. */
 };
 
 struct takers {
@@ -34,7 +35,7 @@ static bool is_spent(const struct graph *graph)
     return graph->steps >= LIMIT_FEEDBACK_STEPS_MAX;
 }
 
-/* ---- what is published ---------------------------------------------------------------------------------------------- */
+/* ---- Published types and topics ---- */
 
 static const struct program_item *type_item(const struct program_operator *op)
 {
@@ -53,7 +54,9 @@ static struct text built_type(const struct program *program, const struct progra
     return value->kind == CONSTANT_STRING ? value->string : TEXT("");
 }
 
-struct types {                /* as the payload names them; an empty one: any, because originals may name another one or none */
+/* Event type names as they appear in payloads. An empty name matches any type, because a forwarded payload may name any
+ * type or none. */
+struct types {
     struct text *items;
     uint32_t count;
 };
@@ -64,7 +67,7 @@ static void add_type(struct types *types, struct text type)
     types->items[types->count++] = type;
 }
 
-/* What the code of a `.process` emits, and the functions that it calls. */
+/* Adds the event types emitted by `code` and by the functions that it calls. */
 static void add_emitted(const struct program *program, struct program_code code, bool *has_called, struct types *types)
 {
     for (uint32_t i = code.start; i < code.start + code.count; i++) {
@@ -87,10 +90,11 @@ struct type_walk {
     struct graph *graph;
     const struct program *program;
     struct types types;
-    bool is_visited[LIMIT_VPL_STREAMS_MAX][2];                /* by stream and by `is_built` */
+    bool is_visited[LIMIT_VPL_STREAMS_MAX][2]; /* Indexed by stream and by `is_built`. */
 };
 
-/* Adds the types that events can have before operator `at`. `is_built`: a later `select` writes out the type. */
+/* Adds the types that events can have before operator `at`. `is_built` means that a later `select` writes the type into
+ * the payload. */
 static void add_types_before(struct type_walk *walk, const struct program_stream *stream, uint32_t at, bool is_built)
 {
     const struct program *program = walk->program;
@@ -130,7 +134,8 @@ static struct types types_of_sink(struct graph *graph, const struct node *node, 
     return walk.types;
 }
 
-/* A filter for all topics that a template can give: an inserted text never has a `/`, so its level may be anything. */
+/* Appends a filter that matches every topic the sink's template can produce. An inserted value never contains `/`, so
+ * each level with a placeholder becomes `+`. */
 static void append_filter(struct text_builder *out, const struct program_sink *sink)
 {
     size_t level = 0;
@@ -151,7 +156,7 @@ static void append_filter(struct text_builder *out, const struct program_sink *s
     }
 }
 
-/* ---- who takes it --------------------------------------------------------------------------------------------------- */
+/* ---- Finding receivers ---- */
 
 static struct text param_of(const struct program_connector *connector, const char *name, struct text otherwise)
 {
@@ -160,7 +165,8 @@ static struct text param_of(const struct program_connector *connector, const cha
     return otherwise;
 }
 
-/* Passwords have no say: else whoever may have a program compiled could try them out by this warning. */
+/* Compares two URLs, ignoring passwords. Otherwise, anyone allowed to compile a program could use the warning to test
+ * password guesses. */
 static bool is_same_url(struct text a, struct text b)
 {
     for (size_t in_a = 0, in_b = 0;;) {
@@ -173,7 +179,8 @@ static bool is_same_url(struct text a, struct text b)
     }
 }
 
-/* Connectors of one name may be those of two programs; those of the cluster are the same. */
+/* Cluster connectors with the same name are identical. Other connectors are compared by address, because their names
+ * are local to a program. */
 static bool is_same_broker(const struct program_connector *a, const struct program_connector *b)
 {
     if (a == b || (a->is_external && b->is_external && text_equal(a->name, b->name))) return true;
@@ -202,7 +209,7 @@ static void add_feeds(struct graph *graph, uint32_t program, const struct progra
 struct publication {
     const struct program_connector *connector;
     struct text filter;
-    struct text type;         /* empty: any */
+    struct text type; /* Empty if the message can have any type. */
 };
 
 /* True if the broker can deliver the publication to `input`, whatever its type. */
@@ -217,7 +224,8 @@ static bool has_default_typing(const struct program_from *from)
     return from->naming == PROGRAM_NAMED_AS_USUAL && !from->is_value;
 }
 
-/* Sources of this type that take it; *has_come: a subscription of the program receives it, whatever its type. */
+/* Adds the sources of `type` that accept the publication, and returns true if there are any. Sets *is_delivered if a
+ * subscription matches, regardless of the type. */
 static bool add_sources(struct graph *graph, uint32_t program, const struct program_type *type, const struct publication *sent,
                         struct takers *takers, bool *has_come)
 {
@@ -291,9 +299,10 @@ static void find_takers(struct graph *graph, uint32_t at)
     node->has_takers = true;
 }
 
-/* ---- circles -------------------------------------------------------------------------------------------------------- */
+/* ---- Cycle detection ---- */
 
-/* Does what `from` takes reach `goal`? What was seen on the way to the same goal did not lead there. */
+/* True if there is a path from node `from` to node `goal`. Skips nodes that an earlier search for the same goal has
+ * ruled out. */
 static bool leads_to(struct graph *graph, uint32_t from, uint32_t goal, uint32_t *open)
 {
     uint32_t open_count = 0;
@@ -365,7 +374,7 @@ uint32_t feedback_find(const struct program *const *programs, uint32_t own_count
 
 /* ---- type mismatches -------------------------------------------------------------------------------------------- */
 
-struct output {               /* one known type of one sink */
+struct output { /* An event type that a sink is known to publish. */
     uint32_t node;
     const struct program_sink *sink;
     struct publication sent;
@@ -376,7 +385,8 @@ struct mismatch_search {
     struct graph graph;
     uint32_t own_count;
     struct arena arena;
-    struct output *outputs, **outputs_end;    /* in node order, so those of the own programs come first */
+    /* In node order, so the outputs of the first `own_count` programs come first. */
+    struct output *outputs, **outputs_end;
     uint32_t *open;           /* work list for leads_to */
 };
 

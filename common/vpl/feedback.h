@@ -1,24 +1,29 @@
-/* Programs that feed themselves: what a stream publishes comes back from the broker to a source of its own, directly or by way of other
- * streams and programs. One event then becomes thousands a second.
- * The same graph of sinks and sources also reveals sources that ignore the output of a stream because of its type. */
+/* Static analysis of the routes from sinks to sources through a broker.
+ *
+ * It detects feedback loops, in which a stream receives its own output directly or through other streams and programs.
+ * In such a loop, one event can multiply into thousands per second. It also detects sources that ignore a stream's
+ * output because of its event type.
+ *
+ * The functions are thread-safe. Their results borrow from the programs. */
 #pragma once
 
 #include "common/vpl/program.h"
 
 struct feedback {
-    uint32_t program;                         /* index into programs */
-    const struct program_stream *stream;      /* of it */
-    const struct program_sink *sink;          /* of it: what is published here may come back */
-    const struct program_stream *taker;       /* takes it first */
-    uint32_t taker_program;                   /* index into programs */
+    uint32_t program; /* Index of the publishing program. */
+    const struct program_stream *stream; /* The publishing stream. */
+    const struct program_sink *sink; /* The sink through which `stream` publishes. */
+    const struct program_stream *taker; /* The first stream that receives the published message. */
+    uint32_t taker_program; /* Index of the program that contains `receiver`. */
 };
 
-/* Looks from the first `own_count` programs; returns how many of their streams can feed themselves, at most `max`, and writes a row for each.
- * Conditions of `where` are not looked at. It gives up after LIMIT_FEEDBACK_STEPS_MAX: what it has found by then is true. */
+/* Finds streams of the first `own_count` programs that can receive their own output. Writes at most `max` results to
+ * `out` and returns their number. `where` conditions are ignored. The search stops after LIMIT_FEEDBACK_STEPS_MAX
+ * steps, so the results may be incomplete. */
 uint32_t feedback_find(const struct program *const *programs, uint32_t own_count, uint32_t programs_count, struct feedback *out, uint32_t max);
 
 struct feedback_mismatch {
-    struct feedback link;                     /* `taker` subscribes to the topic of `sink`, but expects another type */
+    struct feedback link; /* `receiver` subscribes to the topic of `sink`, but expects another type. */
     struct text published, expected;          /* event types, borrowed from the programs */
 };
 
@@ -27,6 +32,7 @@ struct feedback_mismatch {
  * vpl_compile reports. Stops after LIMIT_FEEDBACK_STEPS_MAX. */
 uint32_t feedback_find_mismatches(const struct program *const *programs, uint32_t own_count, uint32_t programs_count,
                                   struct feedback_mismatch *out, uint32_t max);
-/* Appends the message and hint of W042. Each place follows the name of its stream: "" or " in pipeline g/p". */
+/* Appends the message and hint of W042. `reader_place` and `producer_place` are printed after the stream names. Each is
+ * either "" or a phrase such as " in pipeline g/p". */
 void feedback_describe_mismatch(const struct feedback_mismatch *found, const char *reader_place,
                                 const char *producer_place, struct text_builder *message, struct text_builder *hint);

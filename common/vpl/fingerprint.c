@@ -1,19 +1,22 @@
+/* Computes stream fingerprints from tokens. See fingerprint.h. */
 #include "common/vpl/fingerprint.h"
 
 #include "common/base/bytes.h"
 #include "common/base/map.h"
 
-#define WORK_PART 16u         /* times the length of the program: then all declarations count for every stream that is left */
+/* Work budget per token of the program. Once the budget is used up, the remaining streams are treated as depending on
+ * all declarations. */
+#define WORK_PART 16u
 
 struct declared {
     const struct statement *statement;
     uint64_t hash;
-    struct declared *other;   /* of the same name: a global and its assignments */
-    uint32_t seen_for;        /* the last stream that was found to use it */
+    struct declared *other; /* The next statement for the same name, such as an assignment to a global. */
+    uint32_t seen_for; /* The last stream found to use this declaration. */
 };
 struct walk {
     struct front *front;
-    struct map names;         /* -> struct declared */
+    struct map names; /* Maps a name to its struct declared. */
     LIST_OF(struct declared *) found;
     uint32_t stream;
     uint64_t work_left;
@@ -36,7 +39,7 @@ static bool only_looks(const struct token *token)
 {
     return token->kind == TOKEN_NAME && (text_is(token->text, "to") || text_is(token->text, "print") || text_is(token->text, "log"));
 }
-/* Behind the arguments that begin at `at`. */
+/* Returns the index of the token after the argument list that starts at `at`. */
 static uint32_t skip_arguments(const struct statement *statement, uint32_t at)
 {
     for (uint32_t depth = 0; at < statement->count; at++) {
@@ -59,7 +62,7 @@ static uint64_t hash_stream(const struct statement *statement)
     return hash;
 }
 
-/* ---- what they use ---- */
+/* ---- Dependencies ---- */
 static bool is_declaring(const struct token *token)
 {
     static const char *const words[] = { "let", "const", "var", "fn", "event", "type", "pattern" };
@@ -91,7 +94,7 @@ static uint64_t hash_used(struct walk *walk, const struct statement *statement)
     walk->found.count = 0;
     find_used(walk, statement);
     for (uint32_t i = 0; i < walk->found.count; i++) {
-        sum += walk->found.items[i]->hash;                  /* in any order */
+        sum += walk->found.items[i]->hash; /* A sum makes the result independent of the order. */
         find_used(walk, walk->found.items[i]->statement);
     }
     return sum;

@@ -1,18 +1,20 @@
-/* What a stream remembers may go on in a new program if the stream still means the same: it says the same, and so do the declarations that it uses,
- * also by way of others. Where connectors lead to is all the same, and so are comments, layout, and what .to, .print and .log do with events. */
+/* Stream fingerprints decide whether a stream keeps its state when the program is updated.
+ *
+ * A fingerprint is a hash of the stream's tokens and of all declarations that it uses, directly or indirectly. It
+ * excludes connector declarations, comments, the stream's formatting, and the arguments of .to, .print and .log. */
 #pragma once
 
 #include "common/vpl/ast.h"
 #include "common/vpl/lexer.h"
 
-struct statement {            /* a top-level one that was parsed */
+struct statement { /* The tokens of a successfully parsed top-level statement. */
     const struct token *tokens;
     uint32_t count;
-    struct stream_decl *stream;               /* NULL: it is another declaration */
+    struct stream_decl *stream; /* NULL unless the statement declares a stream. */
 };
 struct statement_list {
     struct statement *items;
     uint32_t count;
 };
-/* Sets stream_decl.fingerprint of all. */
+/* Sets stream_decl.fingerprint for every stream in `statements`. */
 void fingerprint_streams(struct front *front, const struct statement_list *statements);

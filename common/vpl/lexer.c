@@ -1,4 +1,4 @@
-/* Blanks and comments vanish, the rest becomes tokens. */
+/* The VPL lexer. See lexer.h. */
 #include "common/vpl/lexer.h"
 
 #include <math.h>
@@ -19,7 +19,7 @@ static const struct {
 const char *token_kind_text(enum token_kind kind)
 {
     switch (kind) {
-    case TOKEN_END: return "end of text";
+    case TOKEN_END: return "end of file";
     case TOKEN_NAME: return "a name";
     case TOKEN_INT: return "an integer";
     case TOKEN_FLOAT: return "a number";
@@ -39,7 +39,8 @@ static bool is_name_char(char c)
     return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '_';
 }
 
-/* Behind a seam the text stands elsewhere in what was written; what was skipped over it has only ASCII and no line breaks. */
+/* Updates the position from the source map entries that the lexer has reached. Any text consumed past an entry is ASCII
+ * without line breaks, so bytes equal columns. */
 static void cross_seams(struct lexer *lexer)
 {
     const struct front *front = lexer->front;
@@ -83,7 +84,8 @@ void lexer_advance(struct lexer *lexer)
     if (lexer->seam < lexer->front->seams.count) cross_seams(lexer);
 }
 
-/* Comments and strings must be UTF-8 too, so this looks at everything once before the tokens; one report per broken run. */
+/* Validates the encoding of the whole source, including comments and strings. Reports one error per run of invalid
+ * bytes. */
 static void check_utf8(struct front *front)
 {
     if (text_is_utf8(front->source)) return;
@@ -92,7 +94,7 @@ static void check_utf8(struct front *front)
     while (lexer.at < lexer.end) {
         bool is_broken = utf8_length(lexer.at, lexer.end) == 0;
         if (is_broken && !was_broken)
-            report(front, E014, lexer.position, "save the text as UTF-8", "byte 0x%02x is not allowed", (unsigned char)*lexer.at);
+            report(front, E014, lexer.position, "save the file as UTF-8", "invalid UTF-8 byte 0x%02x", (unsigned char)*lexer.at);
         was_broken = is_broken;
         lexer_advance(&lexer);
     }
@@ -101,7 +103,7 @@ static void check_utf8(struct front *front)
 static bool is_at(const struct lexer *lexer, const char *what)
 {
     const char *at = lexer->at;
-    for (; *what != '\0' && at < lexer->end && *at == *what; at++) what++;      /* mostly the first character decides */
+    for (; *what != '\0' && at < lexer->end && *at == *what; at++) what++;
     return *what == '\0';
 }
 
@@ -113,7 +115,7 @@ static void skip_block_comment(struct lexer *lexer)
     lexer_advance(lexer);
     while (lexer->at < lexer->end && !is_at(lexer, "*/")) lexer_advance(lexer);
     if (lexer->at == lexer->end) {
-        report(lexer->front, E015, opened, "close it with `*/`", "comment is not closed");
+        report(lexer->front, E015, opened, "close it with `*/`", "unterminated comment");
         return;
     }
     lexer_advance(lexer);
@@ -139,13 +141,13 @@ static void skip_blanks(struct lexer *lexer)
     }
 }
 
-/* ---- numbers, durations: whole runs are read first, so that `5x` is one mistake and not two tokens -------------------------- */
+/* ---- Numbers and durations ---- */
 
-#define NUMBER_BYTES_MAX 400u /* longer runs of digits are out of range or pointless */
+#define NUMBER_BYTES_MAX 400u /* Maximum length of a float literal. A double cannot use more digits. */
 
 static const struct {
     const char *name;
-    int64_t ns;               /* below 1 ms */
+    int64_t ns; /* Set only for units shorter than 1 ms. */
     int64_t ms;
 } units[] = { { "ns", 1, 0 },        { "us", 1000, 0 },     { "ms", 0, 1 },         { "s", 0, 1000 },
               { "m", 0, 60 * 1000 }, { "h", 0, 3600000 },   { "d", 0, 86400000 } };
@@ -163,11 +165,10 @@ static const char *skip_digits(const char *at, const char *end)
 
 static void malformed(struct lexer *lexer, const struct token *token, const char *what, const char *hint)
 {
-    report(lexer->front, E016, token->at, hint, "%s `%.*s` is out of range or malformed", what,
+    report(lexer->front, E016, token->at, hint, "invalid %s `%.*s`", what,
            token->text.length > 40 ? 40 : (int)token->text.length, token->text.data);
 }
 
-/* Leading zeros are allowed, however many. */
 static bool read_u64(struct text digits, uint64_t max, uint64_t *out)
 {
     while (digits.length > 1 && digits.data[0] == '0') digits = text_slice(digits.data + 1, digits.length - 1);
@@ -179,7 +180,7 @@ static void set_float(struct lexer *lexer, struct token *token)
     char copy[NUMBER_BYTES_MAX + 1];
     token->kind = TOKEN_FLOAT;
     if (token->text.length > NUMBER_BYTES_MAX) {
-        malformed(lexer, token, "number", "at most 400 characters");
+        malformed(lexer, token, "number", "a number can have at most 400 characters");
         return;
     }
     memcpy(copy, token->text.data, token->text.length);
@@ -187,17 +188,17 @@ static void set_float(struct lexer *lexer, struct token *token)
     token->number = strtod(copy, NULL);
     if (isfinite(token->number)) return;
     token->number = 0;
-    malformed(lexer, token, "number", "at most 1.7976931348623157e308");
+    malformed(lexer, token, "number", "the largest float is 1.7976931348623157e308");
 }
 
 static void set_int(struct lexer *lexer, struct token *token)
 {
     token->kind = TOKEN_INT;
     if (!read_u64(token->text, UINT64_C(1) << 63, &token->integer))
-        malformed(lexer, token, "number", "at most 9223372036854775807");
+        malformed(lexer, token, "number", "the largest integer is 9223372036854775807");
 }
 
-/* false: `unit` is no unit. */
+/* Returns false if `unit` is not a duration unit. */
 static bool set_duration(struct lexer *lexer, struct token *token, struct text digits, struct text unit)
 {
     for (uint32_t i = 0; i < ARRAY_COUNT(units); i++) {
@@ -206,18 +207,19 @@ static bool set_duration(struct lexer *lexer, struct token *token, struct text d
         token->kind = TOKEN_DURATION;
         uint64_t max = units[i].ms > 0 ? (uint64_t)(INT64_MAX / units[i].ms) : (uint64_t)INT64_MAX;
         if (!read_u64(digits, max, &count)) {
-            malformed(lexer, token, "duration", "at most 9223372036854775807 ms");
+            malformed(lexer, token, "duration", "the longest duration is 9223372036854775807 ms");
             return true;
         }
         uint64_t per_ms = units[i].ns > 0 ? (uint64_t)(1000000 / units[i].ns) : 1;
         bool is_whole = count % per_ms == 0;
         token->ms = units[i].ms > 0 ? (int64_t)count * units[i].ms : (int64_t)(count / per_ms) + !is_whole;
-        if (!is_whole) report(lexer->front, W018, token->at, NULL, "rounded up to %lld ms", (long long)token->ms);
+        if (!is_whole) report(lexer->front, W018, token->at, NULL, "duration is rounded up to %lld ms", (long long)token->ms);
         return true;
     }
     return false;
 }
 
+/* Reads a number together with its suffix, so that `5x` produces one error instead of two tokens. */
 static void lex_number(struct lexer *lexer, struct token *token)
 {
     const char *start = lexer->at, *at = skip_digits(start, lexer->end), *digits_end = at;
@@ -241,7 +243,7 @@ static void lex_number(struct lexer *lexer, struct token *token)
     struct text unit = text_slice(number_end, (size_t)(at - number_end));
     if (!is_float && unit.length > 0 && set_duration(lexer, token, text_slice(start, (size_t)(digits_end - start)), unit)) return;
     token->kind = is_float ? TOKEN_FLOAT : TOKEN_INT;
-    if (unit.length > 0) malformed(lexer, token, "number", "put a blank or an operator behind it; units are ns us ms s m h d");
+    if (unit.length > 0) malformed(lexer, token, "number", "add a space or an operator after the number, or write a duration as an integer with the unit ns, us, ms, s, m, h or d");
     else if (is_float) set_float(lexer, token);
     else set_int(lexer, token);
 }
@@ -257,12 +259,12 @@ static void lex_timestamp(struct lexer *lexer, struct token *token)
     while (at < lexer->end && (is_name_char(*at) || (is_bad && (*at == ':' || *at == '-')))) at++;
     token->text = text_slice(lexer->at, (size_t)(at - lexer->at));
     lexer_skip(lexer, token->text.length);
-    if (is_bad || at != rest.data) malformed(lexer, token, "timestamp", "years 1 to 9999, like `@2026-03-01T10:00:00Z`");
+    if (is_bad || at != rest.data) malformed(lexer, token, "timestamp", "write a timestamp like `@2026-03-01T10:00:00Z`, with a year from 1 to 9999");
 }
 
-/* ---- strings: they may span lines; escapes are decoded here ----------------------------------------------------------- */
+/* ---- String literals ---- */
 
-struct decoder {              /* the decoded text is never longer than the literal */
+struct decoder { /* Buffer for a decoded string, which is never longer than its literal. */
     char *data;
     size_t length;
 };
@@ -287,7 +289,7 @@ static bool take(struct lexer *lexer, char c)
     return true;
 }
 
-/* Behind "\u": false if the escape is malformed. */
+/* Reads the rest of a Unicode escape after "\u". Returns false if it is malformed. */
 static bool read_unicode(struct lexer *lexer, uint32_t *value)
 {
     if (take(lexer, '{'))
@@ -315,12 +317,12 @@ static void read_escape(struct lexer *lexer, struct decoder *out)
         lexer_advance(lexer);
         uint32_t value = 0;
         if (read_unicode(lexer, &value)) out->length += utf8_encode(value, out->data + out->length);
-        else report(lexer->front, E017, at, NULL, "bad `\\u` escape");
+        else report(lexer->front, E017, at, NULL, "invalid `\\u` escape sequence");
     } else if (known != NULL) {
         out->data[out->length++] = meanings[known - escapes];
         lexer_advance(lexer);
     } else {
-        report(lexer->front, W019, at, NULL, "unknown escape is kept as it is");
+        report(lexer->front, W019, at, "write `\\\\` for a backslash", "unknown escape sequence is treated as literal text");
         out->data[out->length++] = '\\';
     }
 }
@@ -343,18 +345,18 @@ static void lex_string(struct lexer *lexer, struct token *token)
         memcpy(out.data + out.length, start, (size_t)(lexer->at - start));
         out.length += (size_t)(lexer->at - start);
     }
-    if (lexer->at == lexer->end) report(lexer->front, E015, token->at, "close it with `\"`", "string is not closed");
+    if (lexer->at == lexer->end) report(lexer->front, E015, token->at, "close it with `\"`", "unterminated string");
     else lexer_advance(lexer);
-    lexer->is_line_start = was_line_start;                    /* what follows on the last line is no first token */
+    lexer->is_line_start = was_line_start; /* Line breaks inside a string do not affect the layout. */
     lexer->indent = indent;
     token->kind = TOKEN_STRING;
     token->text = text_slice(out.data, out.length);
     if (out.length > LIMIT_VPL_STRING_BYTES_MAX)
-        report(lexer->front, E094, token->at, front_format(lexer->front, "at most %u bytes", LIMIT_VPL_STRING_BYTES_MAX),
-               "program exceeds limit: string literal");
+        report(lexer->front, E094, token->at, front_format(lexer->front, "the limit is %u bytes", LIMIT_VPL_STRING_BYTES_MAX),
+               "string literal is too long");
 }
 
-/* ---- names, punctuation, everything ------------------------------------------------------------------------------------ */
+/* ---- Names, punctuation and the main loop ---- */
 
 static void lex_name(struct lexer *lexer, struct token *token)
 {
@@ -364,8 +366,8 @@ static void lex_name(struct lexer *lexer, struct token *token)
     token->text = text_slice(lexer->at, (size_t)(end - lexer->at));
     lexer_skip(lexer, token->text.length);
     if (token->text.length > LIMIT_VPL_IDENTIFIER_BYTES_MAX)
-        report(lexer->front, E094, token->at, front_format(lexer->front, "at most %u characters", LIMIT_VPL_IDENTIFIER_BYTES_MAX),
-               "program exceeds limit: identifier");
+        report(lexer->front, E094, token->at, front_format(lexer->front, "the limit is %u characters", LIMIT_VPL_IDENTIFIER_BYTES_MAX),
+               "identifier is too long");
 }
 
 static bool lex_punctuation(struct lexer *lexer, struct token *token)
@@ -380,20 +382,20 @@ static bool lex_punctuation(struct lexer *lexer, struct token *token)
     return false;
 }
 
-/* What people write who come from other languages, or paste from a letter. */
+/* Returns a hint for a character that is common in other languages or in text pasted from a word processor, or NULL. */
 static const char *strange_hint(const struct lexer *lexer)
 {
     static const struct { const char *sign, *hint; } hints[] = {
-        { "!", "write `not x`" }, { ";", "a statement needs no end" }, { "≥", "write `>=`" }, { "≤", "write `<=`" }, { "≠", "write `!=`" },
-        { "'", "strings stand between `\"`" }, { "“", "strings stand between `\"`" }, { "”", "strings stand between `\"`" },
-        { "„", "strings stand between `\"`" }, { "’", "strings stand between `\"`" },
+        { "!", "write `not x`" }, { ";", "statements do not end with a semicolon" }, { "≥", "write `>=`" }, { "≤", "write `<=`" }, { "≠", "write `!=`" },
+        { "'", "enclose strings in straight double quotes: `\"...\"`" }, { "“", "enclose strings in straight double quotes: `\"...\"`" }, { "”", "enclose strings in straight double quotes: `\"...\"`" },
+        { "„", "enclose strings in straight double quotes: `\"...\"`" }, { "’", "enclose strings in straight double quotes: `\"...\"`" },
     };
     for (size_t i = 0; i < ARRAY_COUNT(hints); i++)
         if (is_at(lexer, hints[i].sign)) return hints[i].hint;
     return NULL;
 }
 
-/* 'text' is one mistake, and a string for whoever reads on. */
+/* Reports one error for a single-quoted string, and returns it as a string token so that parsing can continue. */
 static bool lex_single_quoted(struct lexer *lexer, struct token *token)
 {
     const char *close = lexer->at + 1;
@@ -406,26 +408,27 @@ static bool lex_single_quoted(struct lexer *lexer, struct token *token)
     return true;
 }
 
-/* Signs and typographic quotes begin with 0xc2 or 0xe2. */
+/* Detects a non-ASCII letter. The UTF-8 lead bytes 0xc2 and 0xe2 are excluded because they start symbols and
+ * typographic quotes. */
 static bool is_foreign_letter(const struct lexer *lexer)
 {
     unsigned char first = (unsigned char)*lexer->at;
     return first > 0xc2 && first != 0xe2 && utf8_length(lexer->at, lexer->end) > 1;
 }
 
-/* A word in letters that no name has is one mistake. */
+/* Skips a word that starts with a non-ASCII letter and reports one error for it. */
 static bool lex_strange_word(struct lexer *lexer)
 {
     struct position at = lexer->position;
     const char *begin = lexer->at;
     if (!is_foreign_letter(lexer)) return false;
     while (lexer->at < lexer->end && (is_name_char(*lexer->at) || is_foreign_letter(lexer))) lexer_advance(lexer);
-    report(lexer->front, E014, at, "names have `a` to `z`, digits and `_`; a field with another name is `Type[\"...\"]`", "`%.*s` is not allowed in a name",
+    report(lexer->front, E014, at, "names may contain only ASCII letters, digits and `_`; use `Type[\"...\"]` to read a field with any other name", "`%.*s` is not allowed in a name",
            (int)(lexer->at - begin), begin);
     return true;
 }
 
-/* A run of characters that can begin no token is one mistake. */
+/* Skips a run of characters that cannot start a token and reports one error for it. */
 static void skip_strange(struct lexer *lexer)
 {
     if (lex_strange_word(lexer)) return;
@@ -481,7 +484,7 @@ struct tokens lexer_run(struct front *front)
 
 size_t lexer_run_placeholder(struct front *front, struct text text, struct position at, struct tokens *out)
 {
-    /* The text is not a part of front->source, so no seam applies to it. */
+    /* The text is not part of front->source, so the source map does not apply. */
     struct lexer lexer = { .front = front, .at = text.data, .end = text.data + text.length, .line = text.data,
                            .position = at, .seam = front->seams.count };
     for (uint32_t depth = 1; depth > 0;) {

@@ -1,12 +1,13 @@
-/* Source text -> tokens. Comments and blanks vanish; what layout needs (first on its line, indentation) stays with the token. */
+/* The lexer converts source text to tokens. It discards comments and whitespace. Each token records its indentation and
+ * whether it starts a line, so that the parser can apply the layout rules. */
 #pragma once
 
 #include "common/vpl/report.h"
 
 enum token_kind {
-    TOKEN_END,                /* also what the parser sees where the layout ends a statement */
+    TOKEN_END, /* End of input. parser_peek() also returns it where the layout ends a statement. */
     TOKEN_NAME,
-    TOKEN_INT,                /* up to 2^63: the parser allows that one after unary minus only */
+    TOKEN_INT, /* At most 2^63. The parser accepts 2^63 only after a unary minus. */
     TOKEN_FLOAT,
     TOKEN_DURATION,
     TOKEN_TIMESTAMP,
@@ -19,11 +20,11 @@ enum token_kind {
 
 struct token {
     enum token_kind kind;
-    bool is_first;            /* on its line */
-    uint32_t indent;          /* leading blanks and tabs of its line */
+    bool is_first; /* True for the first token on a line. */
+    uint32_t indent; /* Number of leading spaces and tabs on the token's line. */
     struct position at;
-    struct text text;         /* as written; strings: decoded */
-    uint32_t from, to;        /* where it stands in the source, in bytes */
+    struct text text; /* The source text of the token, or the decoded value of a string literal. */
+    uint32_t from, to; /* Byte range in the source. */
     union {
         uint64_t integer;
         double number;
@@ -32,7 +33,7 @@ struct token {
 };
 
 struct tokens {
-    struct token *items;      /* in the front's arena; the last one is TOKEN_END */
+    struct token *items; /* Allocated in front.arena. The last token is TOKEN_END. */
     uint32_t count;
 };
 
@@ -40,23 +41,25 @@ struct lexer {
     struct front *front;
     const char *at;
     const char *end;
-    const char *line;         /* where it begins */
+    const char *line; /* Start of the current line. */
     struct position position;
-    uint32_t seam;            /* the next of front->seams */
+    uint32_t seam; /* Index of the next entry in front->source_map. */
     uint32_t indent;
-    bool is_line_start;       /* nothing but blanks and comments so far on this line */
+    bool is_line_start; /* True until the first token on the current line. */
     struct tokens out;
 };
 
-/* Reports E014 to E017, E094, W018, W019. Always gives tokens: what is wrong is replaced by something plausible or left out. */
+/* Tokenizes front->source and reports E014 to E017, E094, W018 and W019. Always returns a token list. Invalid input is
+ * skipped or replaced by a plausible token. */
 struct tokens lexer_run(struct front *front);
 /* Tokenizes `text`, the part of a string after "${", through the matching "}". Every token gets the position `at`.
  * Returns the number of bytes consumed, or 0 if the "}" is missing. */
 size_t lexer_run_placeholder(struct front *front, struct text text, struct position at, struct tokens *out);
-/* "`->`", "name", "end of text", ... for messages. */
+/* Returns a static description for diagnostics, such as "`->`" or "a name". */
 const char *token_kind_text(enum token_kind kind);
 
-/* ---- for whoever looks for places in the text ---- */
+/* ---- Position tracking, also used by the preprocessor ---- */
 struct lexer lexer_at(struct front *front, uint32_t from, struct position position);
-void lexer_advance(struct lexer *lexer);                      /* one code point or broken byte; counts lines and columns */
-void lexer_skip(struct lexer *lexer, size_t length);          /* so many characters of ASCII, no line breaks */
+void lexer_advance(struct lexer *lexer); /* Consumes one code point or invalid byte and updates the position. */
+/* Consumes `length` ASCII characters, none of which may be a line break. */
+void lexer_skip(struct lexer *lexer, size_t length);

@@ -1,12 +1,11 @@
-/* Top-level declarations. */
+/* Parses statements, blocks and top-level declarations. */
 #include "common/vpl/parser.h"
 
 static struct stmt *parse_stmt(struct parser *p);
 
 /* ==== statements and blocks ========================================================================================= */
-/* Statements and blocks: the one place where indentation has a meaning. */
 
-struct layout {               /* what a block changes and puts back */
+struct layout { /* Parser state that is saved on entry to a block and restored on exit. */
     uint32_t indent_min;
     uint32_t statement;
     uint32_t statement_indent;
@@ -34,7 +33,7 @@ static bool parse_block_stmt(struct parser *p, struct block *out, uint32_t inden
     return true;
 }
 
-/* Lines deeper than the header, all at one indentation. */
+/* Parses the statements of an indented block, which must all have the same indentation. */
 static bool parse_lines(struct parser *p, struct block *out, uint32_t indent)
 {
     p->indent_min = indent;
@@ -45,7 +44,7 @@ static bool parse_lines(struct parser *p, struct block *out, uint32_t indent)
         if (!token->is_first) return parser_fail(p, "the end of the line", NULL);
         if (token->indent > indent)
             return parser_fail(p, front_format(p->front, "a statement in column %u", indent + 1),
-                               "all statements of a block stand at one indentation");
+                               "all statements in a block must have the same indentation");
         if (!parse_block_stmt(p, out, indent)) return false;
     }
 }
@@ -55,7 +54,7 @@ static bool parse_block(struct parser *p, struct block *out, const struct token 
     const struct token *first = parser_peek_at(p, 0);
     bool is_inside = first->indent > header->indent && first->indent >= p->indent_min;
     if (first->kind == TOKEN_END || (first->is_first && !is_inside)) {
-        report(p->front, E015, header->at, "write at least one statement behind `:`", "block of `%.*s` is empty", TEXT_ARGS(header->text));
+        report(p->front, E015, header->at, "add at least one statement after `:`", "`%.*s` block is empty", TEXT_ARGS(header->text));
         return false;
     }
     if (!parser_enter(p)) return false;
@@ -98,7 +97,7 @@ static bool parse_branch(struct parser *p, struct stmt *stmt, struct expr *condi
     return true;
 }
 
-/* `elif` and `else` belong to an `if` that is not deeper than they are. */
+/* Accepts an `elif` or `else` unless it is indented less than the `if` at `first`. */
 static const struct token *accept_branch(struct parser *p, const char *word, const struct token *first)
 {
     const struct token *token = parser_peek(p);
@@ -117,7 +116,7 @@ static bool parse_if_branches(struct parser *p, struct stmt *stmt, struct expr *
     return header == NULL || parse_branch(p, stmt, NULL, header);
 }
 
-/* `if c: ...` is a statement, `if c then a else b` an expression: the difference shows behind the condition. */
+/* Looks past the condition to distinguish the statement `if c: ...` from the expression `if c then a else b`. */
 static bool parse_if_stmt(struct parser *p, struct stmt *stmt, const struct token *first)
 {
     uint32_t scan = 1, open = 0;
@@ -139,7 +138,7 @@ static bool parse_loop(struct parser *p, struct stmt *stmt, const struct token *
 {
     parser_take(p);
     if (stmt->kind == STMT_FOR && (!parser_expect_name(p, &stmt->name, "a name") || !parser_accept_word(p, "in")))
-        return stmt->name.text.length > 0 && parser_fail(p, "`in`", "`for x in list:`");
+        return stmt->name.text.length > 0 && parser_fail(p, "`in`", "write `for x in list:`");
     stmt->expr = parse_expr(p);
     if (stmt->expr == NULL || !parser_expect(p, TOKEN_COLON, NULL)) return false;
     p->loops++;
@@ -150,7 +149,7 @@ static bool parse_loop(struct parser *p, struct stmt *stmt, const struct token *
 
 static bool parse_return(struct parser *p, struct stmt *stmt)
 {
-    if (p->function == NULL) return parser_fail(p, "a declaration", "`return` belongs into a `fn`");
+    if (p->function == NULL) return parser_fail(p, "a declaration", "`return` is only allowed inside a function");
     parser_take(p);
     bool was_bound = p->is_line_bound;
     p->is_line_bound = true;
@@ -161,8 +160,8 @@ static bool parse_return(struct parser *p, struct stmt *stmt)
 
 static bool parse_jump(struct parser *p)
 {
-    if (p->function == NULL) return parser_fail(p, "a declaration", "it belongs into a loop of a `fn`");
-    if (p->loops == 0) return parser_fail(p, "a statement", "it belongs into a loop");
+    if (p->function == NULL) return parser_fail(p, "a declaration", "`break` and `continue` are only allowed in a loop inside a function");
+    if (p->loops == 0) return parser_fail(p, "a statement", "`break` and `continue` are only allowed inside a loop");
     parser_take(p);
     return true;
 }
@@ -191,7 +190,8 @@ static bool parse_keyword(struct parser *p, struct stmt *stmt, const struct toke
     UNREACHABLE();
 }
 
-/* `for x in` and `let x =`, over a line break too; with `for x` in one line whatever comes: then it is a mistake in a `for`. */
+/* True if the keyword is followed by a variable name. A name on the same line always counts. A name on the next line
+ * counts only if `follower` or `word` comes after it, as in `let x =` and `for x in`. */
 static bool has_name(const struct parser *p, enum token_kind behind, const char *word)
 {
     const struct token *next = parser_peek_at(p, 1), *third = parser_peek_at(p, 2);
@@ -199,7 +199,8 @@ static bool has_name(const struct parser *p, enum token_kind behind, const char 
     return !next->is_first || third->kind == behind || (word != NULL && third->kind == TOKEN_NAME && text_is(third->text, word));
 }
 
-/* Words are keywords only where what follows fits: `emit` and `while` may name fields too. */
+/* Classifies the next statement. Keywords are contextual, because words such as `emit` and `while` can also be field
+ * names. */
 static enum stmt_kind stmt_kind_of(const struct parser *p)
 {
     const struct token *first = parser_peek(p), *next = parser_peek_at(p, 1);
@@ -227,9 +228,9 @@ static struct stmt *parse_stmt(struct parser *p)
 
 /* ==== declarations ================================================================================================== */
 
-/* ---- types: they only inform the checker, so the tree keeps no more than it asks for -------------------------------------- */
+/* Type annotations. Only the checker uses them, so element types are parsed but not stored. */
 
-/* `Stream<Stream<int>>` ends in one `>>`: two closing brackets. */
+/* Consumes a closing `>`. Splits the `>>` token at the end of a type such as `Stream<Stream<int>>`. */
 static bool close_angle(struct parser *p)
 {
     struct token *token = &p->tokens.items[p->at];
@@ -299,9 +300,9 @@ static bool parse_connector(struct parser *p)
     struct bracket bracket;
     connector->is_broken = true;
     parser_take(p);
-    if (!parser_expect_name(p, &connector->name, "a connector's name")) return false;
+    if (!parser_expect_name(p, &connector->name, "a connector name")) return false;
     PUSH(p->front, &p->ast->connectors, connector);
-    if (!parser_expect(p, TOKEN_IS, "`connector Name = mqtt(host: \"...\")`") || !parser_expect_name(p, &connector->kind, "a kind")
+    if (!parser_expect(p, TOKEN_IS, "write `connector Name = mqtt(host: \"...\")`") || !parser_expect_name(p, &connector->kind, "a connector type")
         || !parser_open(p, TOKEN_PAREN_OPEN, &bracket) || !parse_params(p, &connector->params, TOKEN_PAREN_CLOSE)
         || !parser_close(p, TOKEN_PAREN_CLOSE, &bracket))
         return false;
@@ -312,7 +313,7 @@ static bool parse_connector(struct parser *p)
 static bool parse_field(struct parser *p, struct event_decl *event)
 {
     struct field_decl field = { 0 };
-    if (!parser_expect_name(p, &field.name, "a field's name") || !parser_expect(p, TOKEN_COLON, "`name: type`")) return false;
+    if (!parser_expect_name(p, &field.name, "a field name") || !parser_expect(p, TOKEN_COLON, "write `name: type`")) return false;
     field.type = parse_texpr(p);
     if (field.type == NULL) return false;
     PUSH(p->front, &event->fields, field);
@@ -320,7 +321,8 @@ static bool parse_field(struct parser *p, struct event_decl *event)
     return true;
 }
 
-/* If the first field begins an indented line, a line not indented deeper than `event` ends the list. */
+/* Parses the fields of an event declaration. An indented field list ends at the first line that is not indented more
+ * than `event`. */
 static bool parse_fields(struct parser *p, struct event_decl *event, const struct token *header)
 {
     const struct token *first = parser_peek_at(p, 0);
@@ -337,10 +339,10 @@ static bool parse_event(struct parser *p)
     struct event_decl *event = arena_zalloc(&p->front->arena, sizeof *event);
     event->is_broken = true;
     const struct token *header = parser_take(p);
-    if (!parser_expect_name(p, &event->name, "an event type's name")) return false;
+    if (!parser_expect_name(p, &event->name, "an event type name")) return false;
     PUSH(p->front, &p->ast->events, event);
     if (parser_accept_word(p, "extends") && !parser_expect_name(p, &event->parent, "an event type")) return false;
-    if (!parser_expect(p, TOKEN_COLON, "`event Name: field: type`") || !parse_fields(p, event, header)) return false;
+    if (!parser_expect(p, TOKEN_COLON, "write `event Name: field: type`") || !parse_fields(p, event, header)) return false;
     event->is_broken = false;
     return true;
 }
@@ -349,7 +351,7 @@ static bool parse_type(struct parser *p)
 {
     struct type_decl *type = arena_zalloc(&p->front->arena, sizeof *type);
     parser_take(p);
-    if (!parser_expect_name(p, &type->name, "a type's name")) return false;
+    if (!parser_expect_name(p, &type->name, "a type name")) return false;
     PUSH(p->front, &p->ast->types, type);
     return parser_expect(p, TOKEN_IS, NULL) && (type->type = parse_texpr(p)) != NULL;
 }
@@ -372,9 +374,9 @@ static bool parse_fn_param(struct parser *p, struct fn_decl *function)
 {
     struct field_decl param = { 0 };
     struct position at = parser_peek(p)->at;
-    if (!parser_expect_name(p, &param.name, "a parameter's name")) return false;
+    if (!parser_expect_name(p, &param.name, "a parameter name")) return false;
     if (parser_accept(p, TOKEN_COLON) && (param.type = parse_texpr(p)) == NULL) return false;
-    if (!parser_has_room(p, at, function->params.count, LIMIT_VPL_ITEMS_MAX, "items per list")) return false;
+    if (!parser_has_room(p, at, function->params.count, LIMIT_VPL_ITEMS_MAX, "parameters")) return false;
     PUSH(p->front, &function->params, param);
     return true;
 }
@@ -396,11 +398,11 @@ static bool parse_fn(struct parser *p)
     struct fn_decl *function = arena_zalloc(&p->front->arena, sizeof *function);
     function->is_broken = true;
     const struct token *header = parser_take(p);
-    if (!parser_expect_name(p, &function->name, "a function's name")) return false;
+    if (!parser_expect_name(p, &function->name, "a function name")) return false;
     PUSH(p->front, &p->ast->functions, function);
     if (!parse_fn_params(p, function)) return false;
     if (parser_accept(p, TOKEN_ARROW) && (function->result = parse_texpr(p)) == NULL) return false;
-    if (!parser_expect(p, TOKEN_COLON, "`fn name(x): expression`")) return false;
+    if (!parser_expect(p, TOKEN_COLON, "write `fn name(x): expression`")) return false;
     p->function = function;
     bool is_parsed = parse_block(p, &function->block, header);
     p->function = NULL;
@@ -408,24 +410,24 @@ static bool parse_fn(struct parser *p)
     return is_parsed;
 }
 
-/* ---- what has no effect --------------------------------------------------------------------------------------------- */
+/* ---- Rejected and ignored declarations ---- */
 
-/* Those in order are there no more: the files stand in their places (expand.c). */
+/* Reports an `import` that could not be expanded. The preprocessor has already replaced the valid ones. */
 static bool parse_import(struct parser *p)
 {
     struct name alias;
     const struct token *first = parser_take(p);
-    if (!parser_is(p, TOKEN_STRING)) return parser_fail(p, "a string", "`import \"other.vpl\"`");
+    if (!parser_is(p, TOKEN_STRING)) return parser_fail(p, "a string", "write `import \"other.vpl\"`");
     struct text path = parser_take(p)->text;
     if (p->front->options->mode == VPL_DEPLOY) report(p->front, E035, first->at, NULL, "`import` is not available in a deployed pipeline");
-    else report(p->front, E093, first->at, "`import` begins a line", "cannot import `%.*s`", TEXT_ARGS(path));
+    else report(p->front, E093, first->at, "`import` must be at the start of a line", "cannot import `%.*s`", TEXT_ARGS(path));
     return !parser_accept_word(p, "as") || parser_expect_name(p, &alias, "a name");
 }
 
 static bool parse_context(struct parser *p)
 {
     struct name name;
-    report(p->front, W023, parser_take(p)->at, "streams need none: leave it out", "`context` has no effect");
+    report(p->front, W023, parser_take(p)->at, "streams do not need a context, so remove the declaration", "`context` has no effect");
     return parser_expect_name(p, &name, "a name") && (!parser_is(p, TOKEN_PAREN_OPEN) || parser_skip_balanced(p));
 }
 
@@ -433,7 +435,7 @@ static bool parse_config_lines(struct parser *p, const struct token *header)
 {
     const struct token *first = parser_peek_at(p, 0);
     if (first->kind == TOKEN_END || (first->is_first && first->indent <= header->indent)) {
-        report(p->front, E015, header->at, "write at least one parameter behind `:`", "block of `config` is empty");
+        report(p->front, E015, header->at, "add at least one parameter after `:`", "`config` block is empty");
         return false;
     }
     p->indent_min = first->is_first ? first->indent : p->indent_min;
@@ -461,7 +463,8 @@ static bool parse_config(struct parser *p)
 
 /* ---- declaration loops ---------------------------------------------------------------------------------------------- */
 
-/* Those that are in order have been written out (expand.c). Left is `for V in` with a range, in column 1. */
+/* Detects a malformed declaration loop. The preprocessor has expanded the valid ones, so any remaining `for` over a
+ * range in column 1 is an error. */
 static bool is_bad_loop(const struct parser *p)
 {
     if (!parser_is_word(p, "for") || parser_peek(p)->indent > 0 || parser_peek_at(p, 1)->kind != TOKEN_NAME) return false;
@@ -473,7 +476,7 @@ static bool is_bad_loop(const struct parser *p)
 
 static bool skip_bad_loop(struct parser *p)
 {
-    report(p->front, E092, parser_take(p)->at, "`for i in 0..3:` with integers, the declarations indented below", "bad loop");
+    report(p->front, E092, parser_take(p)->at, "use integer bounds, as in `for i in 0..3:`, and indent the declarations on the following lines", "invalid declaration loop");
     while (parser_peek_at(p, 0)->kind != TOKEN_END && !(parser_peek_at(p, 0)->is_first && parser_peek_at(p, 0)->indent == 0)) parser_take(p);
     return true;
 }
@@ -494,25 +497,25 @@ static bool is_global_word(struct text word)
     return text_is(word, "let") || text_is(word, "const") || text_is(word, "var");
 }
 
-/* `X = ...` and `Reading.from(...)`, which say everything but `stream`. */
+/* Detects and reports a stream declaration without the `stream` keyword, such as `X = ...` or `Reading.from(...)`. */
 static bool is_bare_stream(struct parser *p)
 {
     const struct token *first = parser_peek(p), *next = parser_peek_at(p, 1);
     if (first->kind != TOKEN_NAME || next->is_first) return false;
     bool is_chain = next->kind == TOKEN_DOT && parser_peek_at(p, 2)->kind == TOKEN_NAME && parser_peek_at(p, 3)->kind == TOKEN_PAREN_OPEN;
     if (next->kind != TOKEN_IS && !is_chain) return false;
-    const char *named = front_format(p->front, "`stream %.*s = ...`, or `let` for a value", TEXT_ARGS(first->text));
-    parser_fail(p, "a declaration", is_chain ? "`stream X = ...`" : named);
+    const char *named = front_format(p->front, "write `stream %.*s = ...` to declare a stream, or use `let` to declare a value", TEXT_ARGS(first->text));
+    parser_fail(p, "a declaration", is_chain ? "write `stream X = ...`" : named);
     return true;
 }
 
-/* `steam X = ...`: two names in a row are a declaration with a misspelt word, or SQL. */
+/* Detects and reports a misspelled declaration keyword, such as `steam X = ...`, or an SQL query. */
 static bool is_misspelt(struct parser *p)
 {
     const struct token *first = parser_peek(p), *next = parser_peek_at(p, 1);
     if (first->kind != TOKEN_NAME || next->kind != TOKEN_NAME || next->is_first) return false;
     if (text_is(first->text, "SELECT") || text_is(first->text, "select"))
-        return !parser_fail(p, "a declaration", "`stream X = Event.where(condition).select(name, ...)`");
+        return !parser_fail(p, "a declaration", "write `stream X = Event.where(condition).select(name, ...)`");
     struct suggest suggest = suggest_start(p->front, first->text);
     for (uint32_t i = 0; i < ARRAY_COUNT(declarations); i++) suggest_offer(&suggest, text_of(declarations[i].word));
     if (suggest.nearest.best.length == 0) return false;
@@ -523,14 +526,15 @@ static bool is_misspelt(struct parser *p)
 static bool parse_top_stmt(struct parser *p)
 {
     const struct token *first = parser_peek(p);
-    /* What the declaration before it does not take: `E where x > 80 for 5m`. A program that runs already goes on. */
+    /* Reject tokens left over from the previous declaration, such as `for 5m` in `E where x > 80 for 5m`. Programs that
+     * a coordinator already accepted are exempt, so that they keep running. */
     if (!first->is_first && !p->front->options->was_accepted)
-        return parser_fail(p, "an operator or the end of the line", first->kind == TOKEN_IS ? "compare with `==`" : NULL);
+        return parser_fail(p, "an operator or the end of the line", first->kind == TOKEN_IS ? "use `==` to compare values" : NULL);
     if (is_misspelt(p) || is_bare_stream(p)) return false;
     bool is_comment = first->kind == TOKEN_MINUS && parser_peek_at(p, 1)->kind == TOKEN_MINUS && !p->front->options->was_accepted;
     if (is_comment || (first->kind != TOKEN_END && !parser_begins_operand(first->kind))) return parser_fail(p, "a declaration", NULL);
     if (parse_stmt(p) == NULL) return false;
-    report(p->front, W022, first->at, NULL, "statement without effect");
+    report(p->front, W022, first->at, NULL, "top-level statement has no effect");
     return true;
 }
 

@@ -1,10 +1,11 @@
-/* Expressions by levels of binding, loosest first. A level's operators make one flat chain, so a long line is not a deep tree. */
+/* Parses expressions by recursive descent over the precedence levels. Operators of equal precedence form one flat
+ * chain, so a long expression does not produce a deep tree. */
 #include "common/vpl/parser.h"
 
 /* ---- argument lists of operators, sources and connectors ------------------------------------------------------------ */
 static bool push_arg(struct parser *p, struct arg_list *out, struct arg arg, struct position at)
 {
-    if (!parser_has_room(p, at, out->count, LIMIT_VPL_ITEMS_MAX, "items per list")) return false;
+    if (!parser_has_room(p, at, out->count, LIMIT_VPL_ITEMS_MAX, "items in this list")) return false;
     PUSH(p->front, out, arg);
     return true;
 }
@@ -41,7 +42,7 @@ bool parse_args(struct parser *p, struct arg_list *out, bool is_items)
         && parser_close(p, TOKEN_PAREN_CLOSE, &bracket);
 }
 
-/* ---- arrays, constants of parameters -------------------------------------------------------------------------------- */
+/* ---- Arrays and constant parameters ---- */
 
 static struct expr *parse_array(struct parser *p, struct expr *(*parse_element)(struct parser *))
 {
@@ -83,9 +84,10 @@ bool parse_params(struct parser *p, struct arg_list *out, enum token_kind close)
     while (!parser_is(p, close)) {
         struct arg arg = { 0 };
         const struct token *first = parser_peek(p);
-        if (!parser_is(p, TOKEN_NAME)) return parser_fail(p, "a parameter's name", "`name: value`");
-        if (!parser_expect_name(p, &arg.name, "a parameter's name") || !parser_expect(p, TOKEN_COLON, "`name: value`")) return false;
-        arg.value = text_is(arg.name.text, "time") ? parse_expr(p) : parse_cval(p);          /* of .from: read from each event */
+        if (!parser_is(p, TOKEN_NAME)) return parser_fail(p, "a parameter name", "write `name: value`");
+        if (!parser_expect_name(p, &arg.name, "a parameter name") || !parser_expect(p, TOKEN_COLON, "write `name: value`")) return false;
+        /* The `time:` parameter of .from is evaluated for each event, so it can be any expression. */
+        arg.value = text_is(arg.name.text, "time") ? parse_expr(p) : parse_cval(p);
         if (arg.value == NULL || !push_arg(p, out, arg, first->at)) return false;
         bool has_comma = parser_accept(p, TOKEN_COMMA);
         if (!has_comma && close != TOKEN_BRACE_CLOSE) break;
@@ -93,7 +95,7 @@ bool parse_params(struct parser *p, struct arg_list *out, enum token_kind close)
     return true;
 }
 
-/* ---- the tight end: literals, names, calls, brackets, `if`, member and index access, unary minus -------------------- */
+/* ---- Primary and unary expressions ---- */
 static bool is_reserved(struct text word)
 {
     static const char *const words[] = { "and", "or", "not", "in", "is", "if", "true", "false", "null" };
@@ -116,7 +118,7 @@ static struct expr *parse_literal(struct parser *p)
     switch (token->kind) {
     case TOKEN_INT:
         if (token->integer > INT64_MAX && (p->minus != p->at || p->at == 0))
-            report(p->front, E016, token->at, "at most 9223372036854775807", "number `%.*s` is out of range or malformed", TEXT_ARGS(token->text));
+            report(p->front, E016, token->at, "the largest integer is 9223372036854775807", "invalid number `%.*s`", TEXT_ARGS(token->text));
         value = (struct constant){ .kind = CONSTANT_INT, .integer = (int64_t)token->integer };
         break;
     case TOKEN_FLOAT: value = (struct constant){ .kind = CONSTANT_FLOAT, .number = token->number }; break;
@@ -128,7 +130,7 @@ static struct expr *parse_literal(struct parser *p)
     return literal(p, parser_take(p), value);
 }
 
-/* Behind "(": arguments up to ")"; their names are ignored. */
+/* Parses call arguments after the "(". Argument names are recorded only for the W020 warning. */
 static bool parse_call_args(struct parser *p, struct expr *call, const struct bracket *bracket)
 {
     while (!parser_is(p, TOKEN_PAREN_CLOSE)) {
@@ -157,7 +159,7 @@ static struct expr *parse_if(struct parser *p)
         if (part == NULL) return NULL;
         PUSH(p->front, &expr->operands, part);
         if (i < 2 && !parser_accept_word(p, words[i])) {
-            parser_fail(p, i == 0 ? "`then`" : "`else`", "`if c then a else b`");
+            parser_fail(p, i == 0 ? "`then`" : "`else`", "write `if c then a else b`");
             return NULL;
         }
     }
@@ -168,7 +170,8 @@ static struct expr *parse_if(struct parser *p)
 static struct expr *parse_word(struct parser *p)
 {
     const struct token *token = parser_peek(p);
-    bool may_be_config = p->brackets == 0 && parser_peek_at(p, 1)->kind == TOKEN_COLON;       /* or a name in front of a block */
+    /* `config:` may be a name that ends a block header, so it does not count as a new declaration here. */
+    bool may_be_config = p->brackets == 0 && parser_peek_at(p, 1)->kind == TOKEN_COLON;
     if (!may_be_config && parser_begins_declaration(p)) {
         parser_fail(p, "an expression", NULL);
         return NULL;
@@ -200,15 +203,15 @@ static struct expr *parse_paren(struct parser *p)
     return expr != NULL && parser_close(p, TOKEN_PAREN_CLOSE, &bracket) ? expr : NULL;
 }
 
-/* A name alone is `name: name`, as among the items of `emit`. */
+/* Parses a map entry. A bare name is short for `name: name`, as in `emit`. */
 static bool parse_entry(struct parser *p, struct expr *map)
 {
-    if (!parser_is(p, TOKEN_NAME) && !parser_is(p, TOKEN_STRING)) return parser_fail(p, "a key", "`{name: value}`");
+    if (!parser_is(p, TOKEN_NAME) && !parser_is(p, TOKEN_STRING)) return parser_fail(p, "a key", "write `{name: value}`");
     const struct token *key = parser_peek(p), *next = parser_peek_at(p, 1);
     bool is_alone = key->kind == TOKEN_NAME && (next->kind == TOKEN_COMMA || next->kind == TOKEN_BRACE_CLOSE);
     struct map_entry_expr entry = { .key = { .text = key->text, .at = key->at } };
     if (!is_alone) parser_take(p);
-    if (!is_alone && !parser_expect(p, TOKEN_COLON, "`{name: value}`")) return false;
+    if (!is_alone && !parser_expect(p, TOKEN_COLON, "write `{name: value}`")) return false;
     entry.value = is_alone ? parse_word(p) : parse_expr(p);
     if (entry.value == NULL) return false;
     PUSH(p->front, &map->entries, entry);
@@ -241,7 +244,7 @@ static struct expr *parse_atom(struct parser *p)
     return expr;
 }
 
-/* ---- what follows an atom ------------------------------------------------------------------------------------------- */
+/* ---- Field access, indexes and slices ---- */
 
 static bool parse_index(struct parser *p, struct suffix *suffix)
 {
@@ -256,12 +259,12 @@ static bool parse_index(struct parser *p, struct suffix *suffix)
     return parser_close(p, TOKEN_BRACKET_CLOSE, &bracket);
 }
 
-/* `x.f(...)`: there are no methods. Says so and reads on, so that it is one mistake. */
+/* Reports a method call such as `x.f(...)`, which VPL does not have. Skips the arguments to avoid follow-up errors. */
 static bool parse_method(struct parser *p, struct expr *base)
 {
     const struct token *name = parser_peek_at(p, 1);
     const char *hint = front_format(p->front, "write `%.*s(x)`, not `x.%.*s()`", TEXT_ARGS(name->text), TEXT_ARGS(name->text));
-    report(p->front, E050, name->at, hint, "no function `.%.*s`", TEXT_ARGS(name->text));
+    report(p->front, E050, name->at, hint, "cannot call `.%.*s` as a method", TEXT_ARGS(name->text));
     parser_take(p);
     parser_take(p);
     base->kind = EXPR_ERROR;
@@ -273,7 +276,7 @@ static bool parse_suffix(struct parser *p, struct suffix *suffix)
     *suffix = (struct suffix){ .kind = SUFFIX_MEMBER };
     if (parser_is(p, TOKEN_BRACKET_OPEN)) return parse_index(p, suffix);
     parser_take(p);
-    return parser_expect_name(p, &suffix->name, "a member's name");
+    return parser_expect_name(p, &suffix->name, "a field name");
 }
 
 static bool is_method(const struct parser *p)
@@ -311,7 +314,8 @@ struct expr *parse_primary(struct parser *p)
     return access == NULL ? expr : with_place(p, access, first);
 }
 
-/* A minus right in front of a number is part of it: -9223372036854775808 exists, 9223372036854775808 does not. */
+/* Folds a unary minus into a numeric literal. This allows -9223372036854775808, whose absolute value is out of
+ * range. */
 static struct expr *fold_minus(struct expr *number, struct position at)
 {
     struct constant *value = &number->literal;
@@ -339,7 +343,7 @@ struct expr *parse_unary(struct parser *p)
     return expr;
 }
 
-/* ---- operators by level --------------------------------------------------------------------------------------------- */
+/* ---- Operator precedence ---- */
 enum level {
     LEVEL_OR,
     LEVEL_AND,
@@ -389,7 +393,7 @@ struct expr *parse_new_expr(struct parser *p, enum expr_kind kind, struct positi
     return expr;
 }
 
-/* The operator of `level` at the current token: how many tokens it has, 0 if there is none. */
+/* Looks for an operator of `level` at the current token. Returns its length in tokens, or 0 if there is none. */
 static uint32_t peek_operator(const struct parser *p, enum level level, enum opcode *opcode)
 {
     const struct token *token = parser_peek(p);
@@ -414,7 +418,8 @@ static uint32_t peek_operator(const struct parser *p, enum level level, enum opc
 
 static struct expr *parse_level(struct parser *p, enum level level);
 
-/* Takes the operator and its right side into `chain` (made of `first` if NULL). */
+/* Parses an operator and its right operand, and appends them to `chain`. If `chain` is NULL, starts a new chain with
+ * `first`. */
 static struct expr *extend_chain(struct parser *p, struct expr *chain, struct expr *first, enum level level, enum opcode opcode,
                                  uint32_t tokens)
 {
@@ -452,7 +457,7 @@ static struct expr *parse_is(struct parser *p, struct expr *left)
     PUSH(p->front, &expr->operands, left);
     if (parser_accept_word(p, "null")) return expr;
     if (parse_level(p, LEVEL_COALESCE) == NULL) return NULL;
-    report(p->front, E063, at, NULL, "`is` takes `null` or `not null`");
+    report(p->front, E063, at, NULL, "`is` must be followed by `null` or `not null`");
     expr->kind = EXPR_ERROR;
     return expr;
 }
@@ -467,7 +472,7 @@ static struct expr *parse_compare(struct parser *p)
     else if (parser_is_word(p, "is")) left = parse_is(p, left);
     if (left == NULL) return NULL;
     if (peek_operator(p, LEVEL_COMPARE, &opcode) == 0 && !parser_is_word(p, "is")) return left;
-    parser_fail(p, "the end of the comparison", "for `a < b < c` write `a < b and b < c`");
+    parser_fail(p, "the end of the comparison", "comparisons cannot be chained, so write `a < b and b < c`");
     return NULL;
 }
 
@@ -504,7 +509,7 @@ struct expr *parse_step_predicate(struct parser *p)
     return expr;
 }
 
-/* ID "=>" or "(" ID, ... ")" "=>" */
+/* True if a lambda starts here, as in `x =>` or `(x, y) =>`. */
 static bool is_lambda(const struct parser *p)
 {
     const struct token *token = parser_peek(p);
@@ -520,7 +525,7 @@ static struct expr *parse_lambda(struct parser *p)
 {
     struct expr *expr = parse_new_expr(p, EXPR_ERROR, parser_peek(p)->at);
     while (parser_take(p)->kind != TOKEN_LAMBDA) continue;
-    parser_not_supported(p, expr->at, "a lambda", "use a `fn`");
+    parser_not_supported(p, expr->at, "a lambda", "declare a function with `fn`");
     if (!parser_enter(p)) return NULL;
     if (parser_is(p, TOKEN_BRACE_OPEN) ? !parser_skip_balanced(p) : parse_expr(p) == NULL) return NULL;
     parser_leave(p);

@@ -1,4 +1,4 @@
-/* Streams: source, then operators. And named patterns. */
+/* Parses stream declarations and named patterns. */
 #include "common/vpl/parser.h"
 
 static bool is_step_word(const struct token *token)
@@ -8,7 +8,7 @@ static bool is_step_word(const struct token *token)
 
 static bool parse_where(struct parser *p, struct step *step)
 {
-    if (step->where != NULL) return parser_fail(p, "one `where`", "join them by `and`");
+    if (step->where != NULL) return parser_fail(p, "only one `where`", "combine the conditions with `and`");
     parser_take(p);
     step->where = parse_step_predicate(p);
     return step->where != NULL;
@@ -16,7 +16,7 @@ static bool parse_where(struct parser *p, struct step *step)
 
 static bool parse_as(struct parser *p, struct name *alias)
 {
-    if (alias->text.length > 0) return parser_fail(p, "one alias", NULL);
+    if (alias->text.length > 0) return parser_fail(p, "only one alias", NULL);
     parser_take(p);
     return parser_expect_name(p, alias, "an alias");
 }
@@ -34,7 +34,7 @@ static bool parse_step_tail(struct parser *p, struct step *step)
     }
 }
 
-/* [ "all" ] ID [ "+" | "*" | "?" ] { "where" predicate | "as" ID } */
+/* Parses a step: [ "all" ] ID [ "+" | "*" | "?" ] { "where" predicate | "as" ID } */
 static bool parse_step(struct parser *p, struct step *step)
 {
     const struct token *next = parser_peek_at(p, 1);
@@ -51,7 +51,7 @@ static bool parse_step(struct parser *p, struct step *step)
 
 /* ---- merge, join, sequence ------------------------------------------------------------------------------------------ */
 
-/* "." WORD "(" expr ")" */
+/* Parses an optional `.word(expr)` suffix. */
 static bool parse_branch_condition(struct parser *p, struct expr **out, const char *word)
 {
     struct bracket bracket;
@@ -73,10 +73,10 @@ static bool parse_branch_source(struct parser *p, struct step *step, enum source
         && parse_branch_condition(p, &step->where, kind == SOURCE_MERGE ? "where" : "on");
 }
 
-/* ID ":" [ "all" ] ID [ "where" predicate ] [ "." "within" "(" expr ")" ] */
+/* Parses an argument of sequence(): ID ":" step [ "." "within" "(" expr ")" ] */
 static bool parse_sequence_item(struct parser *p, struct step *step)
 {
-    return parser_expect_name(p, &step->alias, "a name") && parser_expect(p, TOKEN_COLON, "`name: Type`") && parse_step(p, step)
+    return parser_expect_name(p, &step->alias, "a name") && parser_expect(p, TOKEN_COLON, "write `name: Type`") && parse_step(p, step)
         && parse_branch_condition(p, &step->within, "within");
 }
 
@@ -91,7 +91,7 @@ static bool parse_branches(struct parser *p, struct stream_decl *stream)
         bool is_parsed = stream->source == SOURCE_SEQUENCE ? parse_sequence_item(p, &step) : parse_branch_source(p, &step, stream->source);
         if (!is_parsed) return false;
         uint32_t limit = stream->source == SOURCE_SEQUENCE ? LIMIT_VPL_STEPS_MAX : LIMIT_VPL_ITEMS_MAX;
-        if (!parser_has_room(p, at, stream->branches.count, limit, stream->source == SOURCE_SEQUENCE ? "steps" : "items per list")) return false;
+        if (!parser_has_room(p, at, stream->branches.count, limit, stream->source == SOURCE_SEQUENCE ? "steps in this sequence" : "items in this list")) return false;
         PUSH(p->front, &stream->branches, step);
         if (!parser_accept(p, TOKEN_COMMA)) return parser_close(p, TOKEN_PAREN_CLOSE, &bracket);
     }
@@ -99,7 +99,7 @@ static bool parse_branches(struct parser *p, struct stream_decl *stream)
 
 /* ---- sources -------------------------------------------------------------------------------------------------------- */
 
-#define FROM_SIGNATURE "`Event.from(connector, topic: \"...\")`"
+#define FROM_SIGNATURE "write `Event.from(connector, topic: \"...\")`"
 
 static bool parse_from(struct parser *p, struct stream_decl *stream)
 {
@@ -148,7 +148,7 @@ static bool parse_source(struct parser *p, struct stream_decl *stream)
 
 /* ---- operators ------------------------------------------------------------------------------------------------------ */
 
-/* "(" ID { "," NAME [ ":" expr ] } ")" */
+/* Parses the arguments of .lookup: "(" ID { "," NAME [ ":" expr ] } ")" */
 static bool parse_table(struct parser *p, struct op *op)
 {
     struct bracket bracket;
@@ -158,7 +158,7 @@ static bool parse_table(struct parser *p, struct op *op)
     return parser_close(p, TOKEN_PAREN_CLOSE, &bracket);
 }
 
-/* "(" [ "*" "," ] items ")" */
+/* Parses a field list: "(" [ "*" "," ] items ")" */
 static bool parse_items(struct parser *p, struct op *op)
 {
     struct bracket bracket;
@@ -204,7 +204,7 @@ static bool parse_arrow_op(struct parser *p, struct op *op)
     return parse_step(p, &op->step);
 }
 
-/* From there to the last token that was taken. */
+/* Returns the span from `at` to the end of the last consumed token. */
 static struct program_span span_from(const struct parser *p, struct position at)
 {
     const struct token *last = &p->tokens.items[p->at - 1];
@@ -228,22 +228,22 @@ static bool parse_ops(struct parser *p, struct stream_decl *stream)
         } else {
             return true;
         }
-        if (!parser_has_room(p, at, stream->ops.count, LIMIT_VPL_OPERATORS_MAX, "operators per stream")) return false;
+        if (!parser_has_room(p, at, stream->ops.count, LIMIT_VPL_OPERATORS_MAX, "operators in this stream")) return false;
         op.span = span_from(p, at);
         PUSH(p->front, &stream->ops, op);
     }
 }
 
-/* The name is declared even if the rest is broken: what uses it is not blamed for that. */
+/* The name is declared even after a syntax error, so that uses of the stream cause no follow-up errors. */
 bool parse_stream(struct parser *p)
 {
     struct stream_decl *stream = arena_zalloc(&p->front->arena, sizeof *stream);
     stream->is_broken = true;
     parser_take(p);
-    if (!parser_expect_name(p, &stream->name, "a stream's name")) return false;
+    if (!parser_expect_name(p, &stream->name, "a stream name")) return false;
     PUSH(p->front, &p->ast->streams, stream);
     if (parser_accept(p, TOKEN_COLON) && parse_texpr(p) == NULL) return false;
-    if (!parser_expect(p, TOKEN_IS, "`stream Name = Source.operator(...)`")) return false;
+    if (!parser_expect(p, TOKEN_IS, "write `stream Name = Source.operator(...)`")) return false;
     struct position at = parser_peek(p)->at;
     if (!parse_source(p, stream)) return false;
     stream->source_span = span_from(p, at);
@@ -252,7 +252,7 @@ bool parse_stream(struct parser *p)
     return true;
 }
 
-/* ---- named patterns: steps in SEQ(...), joined by AND and OR -------------------------------------------------------- */
+/* ---- Named patterns ---- */
 static struct pattern *parse_por(struct parser *p);
 
 static struct pattern *new_pattern(struct parser *p, enum pattern_kind kind)
@@ -273,9 +273,9 @@ static bool parse_seq(struct parser *p, struct pattern *seq)
         struct position at = parser_peek(p)->at;
         step.is_negated = parser_is_word(p, "NOT") && parser_peek_at(p, 1)->kind == TOKEN_NAME;
         if (step.is_negated) parser_take(p);
-        if (step.is_negated && seq->steps.count == 0) report(p->front, E025, at, "begin with the step it follows", "misplaced `NOT`");
+        if (step.is_negated && seq->steps.count == 0) report(p->front, E025, at, "add a step before it", "a sequence cannot start with `NOT`");
         if (!parse_step(p, &step)) return false;
-        if (!parser_has_room(p, at, seq->steps.count, LIMIT_VPL_STEPS_MAX, "steps")) return false;
+        if (!parser_has_room(p, at, seq->steps.count, LIMIT_VPL_STEPS_MAX, "steps in this sequence")) return false;
         PUSH(p->front, &seq->steps, step);
         if (!parser_accept(p, TOKEN_COMMA)) return parser_close(p, TOKEN_PAREN_CLOSE, &bracket);
     }
@@ -285,7 +285,7 @@ static struct pattern *parse_pnot(struct parser *p)
 {
     struct pattern *seq = new_pattern(p, PATTERN_SEQ);
     if (parser_is_word(p, "NOT") && parser_peek_at(p, 1)->kind != TOKEN_COMMA && parser_accept_word(p, "NOT"))
-        report(p->front, E025, seq->at, NULL, "misplaced `NOT`");
+        report(p->front, E025, seq->at, NULL, "`NOT` is not allowed outside a sequence");
     if (parser_is_word(p, "SEQ") && parser_peek_at(p, 1)->kind == TOKEN_PAREN_OPEN) return parse_seq(p, seq) ? seq : NULL;
     if (parser_is(p, TOKEN_PAREN_OPEN)) {
         struct bracket bracket;
@@ -298,7 +298,7 @@ static struct pattern *parse_pnot(struct parser *p)
     return seq;
 }
 
-/* One operand stays what it is. */
+/* Parses operands separated by `word` (AND or OR). A single operand is returned without a parent node. */
 static struct pattern *parse_joined(struct parser *p, enum pattern_kind kind, const char *word, struct pattern *(*parse)(struct parser *p))
 {
     struct pattern *joined = new_pattern(p, kind);
@@ -335,9 +335,9 @@ bool parse_pattern(struct parser *p)
 {
     struct pattern_decl *pattern = arena_zalloc(&p->front->arena, sizeof *pattern);
     parser_take(p);
-    if (!parser_expect_name(p, &pattern->name, "a pattern's name")) return false;
+    if (!parser_expect_name(p, &pattern->name, "a pattern name")) return false;
     PUSH(p->front, &p->ast->patterns, pattern);
-    if (!parser_expect(p, TOKEN_IS, "`pattern Name = SEQ(A, B) within 1m`")) return false;
+    if (!parser_expect(p, TOKEN_IS, "write `pattern Name = SEQ(A, B) within 1m`")) return false;
     struct pattern *root = parse_por(p);
     if (root == NULL) return false;
     if (parser_accept_word(p, "within") && (pattern->within = parse_expr(p)) == NULL) return false;

@@ -1,4 +1,4 @@
-/* The parser's view of the tokens: layout rules (1.4), nesting, expectations, and going on after an error. */
+/* The core of the parser: token access, layout rules, nesting limits and error recovery. */
 #include "common/vpl/parser.h"
 
 #include "common/vpl/fingerprint.h"
@@ -57,7 +57,8 @@ bool parser_accept_word(struct parser *p, const char *word)
     return true;
 }
 
-/* Two words that never stand side by side inside an expression, so this holds inside brackets too. */
+/* True if a declaration starts here, in column 1. A declaration keyword followed by a name cannot occur in an
+ * expression, so the test also works inside brackets. */
 bool parser_begins_declaration(const struct parser *p)
 {
     static const char *const words[] = { "connector", "event", "type", "let", "const", "var", "fn", "stream", "pattern", "context",
@@ -71,7 +72,7 @@ bool parser_begins_declaration(const struct parser *p)
     return false;
 }
 
-/* Behind a number, `5 m` or `2 hours`. */
+/* Recognizes a time unit written as a separate word, as in `5 m` or `2 hours`. */
 static bool is_unit(struct text word)
 {
     static const char *const units[] = { "ms", "s", "sec", "second", "seconds", "m", "min", "minute", "minutes", "h", "hour", "hours", "d", "day", "days" };
@@ -88,24 +89,24 @@ static bool ends_inside_placeholder(const struct token *token)
     return false;
 }
 
-/* What was probably meant, where another language has other words. */
+/* Returns a hint if the unexpected token looks like the syntax of another language, or NULL. */
 static const char *usual_hint(const struct parser *p, const struct token *token)
 {
     bool is_twice = p->at > 0 && token[-1].kind == token->kind, is_in_list = p->bracket != NULL && p->bracket->kind == TOKEN_PAREN_OPEN;
     if (p->at > 0 && ends_inside_placeholder(&token[-1])) return "inside `${...}`, write a quote as `\\\"`";
     switch (token->kind) {
-    case TOKEN_IS: return p->bracket == NULL ? NULL : "compare with `==`, name a value with `name: value`";
+    case TOKEN_IS: return p->bracket == NULL ? NULL : "use `==` to compare values, or `name: value` to name one";
     case TOKEN_AND: return is_twice ? "write `and`" : NULL;
     case TOKEN_PIPE: return is_twice ? "write `or`" : NULL;
-    case TOKEN_ASSIGN: return "only what was declared with `var` is assigned; a declaration has `=`";
+    case TOKEN_ASSIGN: return "use `=` in a declaration; `:=` only assigns to an existing `var`";
     case TOKEN_GREATER: return p->at > 0 && token[-1].kind == TOKEN_LESS ? "write `!=`" : NULL;
     case TOKEN_SLASH:
     case TOKEN_MINUS: return parser_peek_at(p, 1)->kind == token->kind ? "comments start with `#`" : NULL;
     case TOKEN_QUESTION: return "write `if a then b else c`";
-    case TOKEN_STAR: return is_in_list ? "`.emit(*, x: 1)` takes over all fields, `count()` counts all events" : NULL;
+    case TOKEN_STAR: return is_in_list ? "use `.emit(*, x: 1)` to copy all fields, or `count()` to count all events" : NULL;
     case TOKEN_NAME:
-        if (p->at > 0 && token[-1].kind == TOKEN_INT && is_unit(token->text)) return "a duration is one word: `5m`; units are ms s m h d";
-        return is_in_list && text_is(token->text, "as") ? "write `name: value`" : suggest_habit(HABIT_WORD, token->text);
+        if (p->at > 0 && token[-1].kind == TOKEN_INT && is_unit(token->text)) return "write a duration without a space, as in `5m`, using the unit ms, s, m, h or d";
+        return is_in_list && text_is(token->text, "as") ? "write `name: value`" : suggest_habit(FOREIGN_WORD, token->text);
     default: return NULL;
     }
 }
@@ -115,11 +116,12 @@ bool parser_fail(struct parser *p, const char *expected, const char *hint)
     const struct token *token = &p->tokens.items[p->at];
     if (hint == NULL) hint = usual_hint(p, token);
     if (p->bracket != NULL && (token->kind == TOKEN_END || parser_begins_declaration(p))) {
-        const char *close = token_kind_text(p->bracket->kind + 1);            /* tokens.def: it stands behind the opening one */
-        report(p->front, E015, p->bracket->at, front_format(p->front, "opened here, close it with %s", close), "%s is not closed",
+        /* In tokens.def, each closing bracket directly follows its opening bracket. */
+        const char *close = token_kind_text(p->bracket->kind + 1);
+        report(p->front, E015, p->bracket->at, front_format(p->front, "add the matching %s", close), "unclosed %s",
                token_kind_text(p->bracket->kind));
     } else if (token->kind == TOKEN_END) {
-        report(p->front, E013, token->at, hint, "expected %s, found the end of the text", expected);
+        report(p->front, E013, token->at, hint, "expected %s, found the end of the file", expected);
     } else if (layout_ends(p, token)) {
         report(p->front, E013, token->at, hint, "expected %s, found the end of the statement", expected);
     } else if (token->kind == TOKEN_STRING) {
@@ -148,7 +150,7 @@ bool parser_expect_name(struct parser *p, struct name *out, const char *what)
 bool parser_enter(struct parser *p)
 {
     if (++p->depth <= LIMIT_VPL_NESTING_MAX) return true;
-    report(p->front, E018, p->tokens.items[p->at].at, NULL, "nested deeper than %u", LIMIT_VPL_NESTING_MAX);
+    report(p->front, E018, p->tokens.items[p->at].at, NULL, "code is nested more than %u levels deep", LIMIT_VPL_NESTING_MAX);
     return false;
 }
 
@@ -195,7 +197,7 @@ bool parser_begins_operand(enum token_kind kind)
     return (kind != TOKEN_END && kind <= TOKEN_STRING) || parser_opens(kind) || kind == TOKEN_MINUS || kind == TOKEN_TILDE;
 }
 
-/* Not recursive: what is only skipped has no nesting limit, but its brackets must pair. */
+/* This function does not recurse, so the nesting limit does not apply. The brackets must still match. */
 bool parser_skip_balanced(struct parser *p)
 {
     const struct token *opened = parser_take(p);
@@ -204,7 +206,7 @@ bool parser_skip_balanced(struct parser *p)
     while (stack.count > 0) {
         enum token_kind kind = parser_peek_at(p, 0)->kind;
         if (kind == TOKEN_END || parser_begins_declaration(p)) {
-            report(p->front, E015, opened->at, "opened here", "%s is not closed", token_kind_text(opened->kind));
+            report(p->front, E015, opened->at, "add the matching closing bracket", "unclosed %s", token_kind_text(opened->kind));
             return false;
         }
         if (parser_opens(kind)) {
@@ -221,7 +223,7 @@ bool parser_skip_balanced(struct parser *p)
 bool parser_has_room(struct parser *p, struct position at, uint32_t count, uint32_t limit, const char *what)
 {
     if (count < limit) return true;
-    report(p->front, E094, at, front_format(p->front, "at most %u", limit), "program exceeds limit: %s", what);
+    report(p->front, E094, at, front_format(p->front, "the limit is %u", limit), "too many %s", what);
     return false;
 }
 
@@ -230,7 +232,7 @@ void parser_not_supported(struct parser *p, struct position at, const char *what
     report(p->front, E090, at, instead, "%s is not supported yet", what);
 }
 
-/* On to the next line in column 1 that begins a declaration, but never the one that just failed. */
+/* Skips to the next declaration in column 1 after the one that failed. */
 static void recover(struct parser *p)
 {
     p->bracket = NULL;
@@ -238,7 +240,8 @@ static void recover(struct parser *p)
     while (p->at < p->tokens.count - 1 && !parser_begins_declaration(p)) p->at++;
 }
 
-/* Where connectors lead to is all the same to what streams remember. */
+/* Records a parsed statement for fingerprinting. Connectors are left out because their settings do not affect stream
+ * state. */
 static void take_statement(const struct parser *p, uint32_t streams, uint32_t connectors, struct statement_list *out)
 {
     const struct ast *ast = p->ast;
@@ -270,5 +273,5 @@ struct expr *parser_run_placeholder(struct front *front, struct ast *ast, struct
 {
     struct parser p = { .front = front, .ast = ast, .tokens = tokens, .brackets = 1 };
     struct expr *expr = parse_expr(&p);
-    return expr != NULL && parser_expect(&p, TOKEN_BRACE_CLOSE, "`${...}` contains one expression") ? expr : NULL;
+    return expr != NULL && parser_expect(&p, TOKEN_BRACE_CLOSE, "`${...}` must contain exactly one expression") ? expr : NULL;
 }

@@ -1,3 +1,4 @@
+/* Runs the compiler passes and implements queries on a compiled program. */
 #include "common/vpl/program.h"
 
 #include <ctype.h>
@@ -13,7 +14,7 @@
 
 #define FRONT_BLOCK_BYTES (64u << 10)
 
-/* Of the `.to` whose sink that is: the program knows its line and column only. */
+/* Returns the full position of the .to for `sink`. The compiled sink stores only the line and column. */
 static struct position place_of_sink(const struct stream_decl *stream, const struct program_sink *sink)
 {
     uint32_t i = 0;
@@ -28,8 +29,8 @@ static void warn_of_feedback(struct front *front, const struct ast *ast, const s
     for (uint32_t i = 0; i < count; i++) {
         struct position at = place_of_sink(ast->streams.items[found[i].stream - program->streams], found[i].sink);
         struct text name = found[i].stream->name, taker = found[i].taker->name;
-        if (found[i].taker == found[i].stream) report(front, W040, at, NULL, "`%.*s` takes what it publishes here", TEXT_ARGS(name));
-        else report(front, W040, at, NULL, "what `%.*s` publishes here comes back to it through `%.*s`", TEXT_ARGS(name), TEXT_ARGS(taker));
+        if (found[i].taker == found[i].stream) report(front, W040, at, NULL, "feedback loop: `%.*s` receives its own output", TEXT_ARGS(name));
+        else report(front, W040, at, NULL, "feedback loop: `%.*s` receives its own output through `%.*s`", TEXT_ARGS(name), TEXT_ARGS(taker));
     }
 }
 
@@ -48,7 +49,7 @@ static void warn_of_mismatches(struct front *front, const struct ast *ast, const
 static struct program *compile(struct front *front)
 {
     if (front->source.length > LIMIT_VPL_SOURCE_BYTES_MAX) {
-        report(front, E019, (struct position){ .line = 1, .column = 1 }, NULL, "source larger than %u KiB", LIMIT_VPL_SOURCE_BYTES_MAX >> 10);
+        report(front, E019, (struct position){ .line = 1, .column = 1 }, NULL, "program is larger than the limit of %u KiB", LIMIT_VPL_SOURCE_BYTES_MAX >> 10);
         return NULL;
     }
     if (!expand_source(front)) return NULL;
@@ -78,7 +79,7 @@ int vpl_compile(struct program **out, struct text source, const struct vpl_optio
 void program_free(struct program *program)
 {
     if (program == NULL) return;
-    struct arena arena = program->arena;         /* which holds the program, too */
+    struct arena arena = program->arena; /* Copy the arena first, because `program` itself is allocated in it. */
     arena_free(&arena);
 }
 
@@ -136,7 +137,8 @@ static struct program_subscription subscription_of(const struct program_from *fr
     return (struct program_subscription){ .connector = from->connector, .filter = from->topic, .share = from->share, .qos = from->qos };
 }
 
-/* A named share stays as it is: the other members count on every filter having its own turns. */
+/* True if `wide` makes `narrow` redundant. Shared subscriptions need identical filters, because the broker distributes
+ * messages separately for each filter. */
 static bool brings(const struct program_subscription *wide, const struct program_subscription *narrow)
 {
     if (wide->connector != narrow->connector || !text_equal(wide->share, narrow->share)) return false;
@@ -149,7 +151,7 @@ bool program_subscription_brings(const struct program_subscription *subscription
     return brings(subscription, &own);
 }
 
-/* Returns the new count. */
+/* Adds a subscription, or raises the QoS of an identical one. Returns the new count. */
 static uint32_t subscribe(struct program_subscription *all, uint32_t count, struct program_subscription added)
 {
     uint32_t at = 0;

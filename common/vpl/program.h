@@ -1,6 +1,8 @@
-/* A compiled VPL program: what the front end (text -> diagnostics -> this) hands to the engine (this + events -> outputs).
- * Immutable after vpl_compile and free of pointers to the source: any number of threads may read it. Everything lives in one arena.
- * Names, numbers in parentheses: sections of docs/vpl.md. An index is NONE when there is nothing. */
+/* The VPL compiler's public interface and its output, struct program, which the engine executes.
+ *
+ * A program is immutable and has no pointers into the source text, so any number of threads may read it. All of its
+ * memory belongs to one arena. The compiler has no global state and may run on any thread. An absent index is
+ * PROGRAM_NONE. */
 #pragma once
 
 #include <stdbool.h>
@@ -13,7 +15,7 @@
 
 #define PROGRAM_NONE UINT32_MAX
 
-/* ---- code ----------------------------------------------------------------------------------------------------------- */
+/* ---- Bytecode ---- */
 
 enum opcode {
 #define X(name, text, operand, pops, pushes) name,
@@ -22,13 +24,13 @@ enum opcode {
     OP_COUNT
 };
 
-enum operand_kind {           /* what the operands of an instruction are; unused ones are 0 */
+enum operand_kind { /* The meaning of an instruction's operands `a` and `b`. Unused operands are 0. */
     OPERAND_NONE,
     OPERAND_CONSTANT,         /* a: index into constants */
     OPERAND_PATH,             /* a: index into paths */
     OPERAND_SLOT,             /* a: local slot */
     OPERAND_GLOBAL,           /* a: index into globals */
-    OPERAND_COUNT,            /* a: number, see the opcode */
+    OPERAND_COUNT, /* a: a number whose meaning depends on the opcode */
     OPERAND_FLAG,             /* a: 0 or 1 */
     OPERAND_JUMP,             /* a: absolute index into instructions */
     OPERAND_FUNCTION,         /* a: index into functions */
@@ -51,11 +53,11 @@ struct instruction {
     uint32_t a;
 };
 
-/* instructions[start .. start + count), the last of them OP_RETURN; count 0: there is no code. */
+/* A range of program.instructions that ends with OP_RETURN. The code is empty if `count` is 0. */
 struct program_code {
     uint32_t start;
     uint32_t count;
-    uint32_t stack_max;       /* values on the operand stack at once; called functions not counted */
+    uint32_t stack_max; /* Maximum operand stack depth, excluding called functions. */
 };
 
 /* ---- constants ------------------------------------------------------------------------------------------------------ */
@@ -66,58 +68,59 @@ enum constant_kind {
     CONSTANT_INT,
     CONSTANT_FLOAT,
     CONSTANT_STRING,
-    CONSTANT_TIMESTAMP,       /* ms since 1970 */
-    CONSTANT_DURATION,        /* ms */
-    CONSTANT_ARRAY            /* of constants, arrays too: an array literal in which everything is a literal */
+    CONSTANT_TIMESTAMP, /* Milliseconds since the Unix epoch. */
+    CONSTANT_DURATION, /* Milliseconds. */
+    CONSTANT_ARRAY /* An array literal whose elements are all constants. It may be nested. */
 };
 
 struct constant {
     enum constant_kind kind;
     union {
         bool boolean;
-        int64_t integer;      /* int, timestamp, duration */
-        double number;        /* always finite */
+        int64_t integer; /* The value of an int, timestamp or duration. */
+        double number; /* Never NaN or infinite. */
         struct text string;
         struct {
-            const uint32_t *items;            /* indexes into constants, each below the array's own */
+            const uint32_t *items; /* Indexes into program.constants. Elements are stored before their array. */
             uint32_t count;
         } array;
     };
 };
 
-/* ---- what is read from events --------------------------------------------------------------------------------------- */
+/* ---- Field paths ---- */
 
-/* `a`, `a.b.c`: segments[0] is a top-level field, field its index in program.fields. The same path exists once. */
+/* A field path such as `a.b.c`. `field` is the index of the first segment in program.fields. Paths are deduplicated. */
 struct program_path {
     uint32_t field;
     const struct text *segments;
     uint32_t segments_count;
 };
 
-/* A set of paths: indexes into program.paths, ascending. is_all: every field may be needed as well (`.emit()`, `.print()`); the
- * paths are then left out if there are more than 256. */
+/* The set of paths that some code reads, as ascending indexes into program.paths. `is_all` means that every field may
+ * be needed, as with `.emit()`. A set of more than 256 paths is stored as `is_all` with an empty list. */
 struct program_reads {
     const uint32_t *paths;
     uint32_t paths_count;
     bool is_all;
 };
 
-/* ---- predicates in a form that needs no machine --------------------------------------------------------------------- */
+/* ---- Predicates ---- */
 
-/* A where-condition made only of comparisons of one path with one constant or global, joined by and/or/not, also exists as this
- * tree, which means exactly what the code means. Everything else has code only. */
+/* Simple conditions are also compiled to a predicate tree, which is equivalent to their bytecode but runs without the
+ * VM. A condition qualifies if it only compares paths with constants or globals, combined with `and`, `or` and
+ * `not`. */
 enum predicate_kind {
-    PREDICATE_AND,            /* all children, left to right */
-    PREDICATE_OR,             /* any child, left to right */
-    PREDICATE_NOT,            /* one child */
-    PREDICATE_TRUE,           /* the path is exactly true */
-    PREDICATE_EQUAL,          /* path `op` value, also written value `op` path */
+    PREDICATE_AND, /* True if all children are true. Evaluated left to right. */
+    PREDICATE_OR, /* True if any child is true. Evaluated left to right. */
+    PREDICATE_NOT, /* Negates its only child. */
+    PREDICATE_TRUE, /* The value at the path is the bool `true`. */
+    PREDICATE_EQUAL, /* Comparisons always have the path as their left operand. */
     PREDICATE_NOT_EQUAL,
     PREDICATE_LESS,
     PREDICATE_LESS_EQUAL,
     PREDICATE_GREATER,
     PREDICATE_GREATER_EQUAL,
-    PREDICATE_IN,             /* the path's value in `constant` or `global`: an array, map or string */
+    PREDICATE_IN, /* The constant or global (an array, map or string) contains the path's value. */
     PREDICATE_NOT_IN,
     PREDICATE_IS_NULL,
     PREDICATE_IS_NOT_NULL
@@ -125,48 +128,50 @@ enum predicate_kind {
 
 struct predicate {
     enum predicate_kind kind;
-    uint32_t path;            /* leaves: index into paths, else NONE */
-    uint32_t constant;        /* compared with this constant, or NONE */
-    uint32_t global;          /* compared with this global, or NONE */
-    uint32_t child;           /* and/or/not: first child, index into predicates, else NONE */
-    uint32_t next;            /* next sibling, or NONE */
+    uint32_t path; /* Index into program.paths for a leaf, otherwise PROGRAM_NONE. */
+    uint32_t constant; /* The constant to compare with, or PROGRAM_NONE. */
+    uint32_t global; /* The global to compare with, or PROGRAM_NONE. */
+    uint32_t child; /* Index of the first child in program.predicates, or PROGRAM_NONE for a leaf. */
+    uint32_t next; /* Index of the next sibling, or PROGRAM_NONE. */
 };
 
 /* ---- declarations --------------------------------------------------------------------------------------------------- */
 
 struct program_param {
     struct text name;
-    struct text value;        /* text form: strings as they are, else as written in JSON */
+    struct text value; /* A string without its quotes, or the JSON form of any other value. */
 };
 
-/* Connectors that differ only in these share their connections. */
+/* Connectors that differ only in these parameters share a connection. */
 #define PROGRAM_PARAMS_OF_TOPICS "topic", "qos", "dead_letter_topic", "retain"
-struct program_connector {    /* those that a .from or .to uses, in order of first use */
+struct program_connector { /* A connector used by a .from or .to. Connectors are stored in order of first use. */
     struct text name;
-    struct text kind;         /* "mqtt", "console", "file", ... */
+    struct text kind; /* The connector type, such as "mqtt", "console" or "file". */
     const struct program_param *params;
     uint32_t params_count;
-    bool is_external;         /* supplied by the cluster, not declared by the program */
+    bool is_external; /* True if the cluster provides the connector and the program does not declare it. */
 };
 
 struct program_global {
     struct text name;
 };
 
-struct program_part {         /* instructions that leave one value: an expression inside another, or the outermost */
+struct program_part { /* The instruction range and source position of one subexpression. */
     uint32_t start;
     uint32_t count;
     uint32_t line;
     uint32_t column;
 };
 
-/* Run in order once at load (3.8): globals[global] = value of code. A null result is E042 at line and column, unless is_null_literal. */
+/* Initializes or assigns a global. Initializers run once, in order, when the program is loaded. A null result is an
+ * error (E042) unless is_null_literal is set. */
 struct program_load {
     uint32_t global;
     struct program_code code;
-    const struct program_part *parts;         /* all but literals, each behind its own parts: to name the one that has no value */
+    /* All non-literal subexpressions in post-order. Used to report which one evaluated to null. */
+    const struct program_part *parts;
     uint32_t parts_count;
-    uint32_t file;            /* of the expression, as vpl_files numbers them */
+    uint32_t file; /* Number of the source file, as assigned by vpl_files. */
     uint32_t line;
     uint32_t column;
     bool is_null_literal;
@@ -174,38 +179,39 @@ struct program_load {
 
 struct program_function {
     struct text name;
-    uint32_t params_count;    /* local slots 0 .. params_count - 1 */
-    uint32_t locals_count;    /* all local slots, parameters and loop slots included; null at entry unless parameters */
+    uint32_t params_count; /* Parameters occupy the first local slots. */
+    /* Total number of local slots, including parameters and loop state. Slots other than parameters start as null. */
+    uint32_t locals_count;
     struct program_code code;
-    struct program_reads reads;               /* functions it calls included */
+    struct program_reads reads; /* Includes the paths read by called functions. */
 };
 
-struct program_argument {     /* a value that is read from events */
+struct program_argument { /* An expression that is evaluated on each event. */
     struct program_code code;
-    uint32_t path;            /* it is just this path, or NONE */
+    uint32_t path; /* The path index if `code` only reads a field, otherwise PROGRAM_NONE. */
 };
 
-struct program_item {         /* of select, emit, print */
-    struct text name;         /* empty in print */
+struct program_item { /* One item in the argument list of .select, .emit, .aggregate or .print. */
+    struct text name; /* Empty for .print. */
     struct program_code code;
-    uint32_t path;            /* the item is just this path (code says the same), or NONE */
+    uint32_t path; /* The path index if `code` only reads a field, otherwise PROGRAM_NONE. */
 };
 
-/* Text with `${expression}`: pieces in order, a literal or an expression. A plain topic is one literal. */
+/* A segment of a topic template: a literal or a `${expression}`. A plain topic is a single literal. */
 struct program_piece {
     struct text literal;      /* used if code.count is 0 */
     struct program_code code;
-    uint32_t path;            /* the piece is just this path, or NONE */
+    uint32_t path; /* The path index if `code` only reads a field, otherwise PROGRAM_NONE. */
 };
 
-struct program_sink {         /* 6.3; connector defaults are already applied */
+struct program_sink { /* The settings of a .to, with the connector's defaults applied. */
     uint32_t connector;       /* index into connectors */
     const struct program_piece *pieces;
-    uint32_t pieces_count;    /* 0: the connector's kind has no topics */
-    struct program_argument payload;          /* code.count 0: publish the event */
+    uint32_t pieces_count; /* 0 if the connector type has no topics. */
+    struct program_argument payload; /* If the code is empty, the whole event is published. */
     uint8_t qos;
     bool is_retained;
-    uint32_t line;            /* of the operator */
+    uint32_t line; /* Source line of the .to operator. */
     uint32_t column;
 };
 
@@ -213,25 +219,28 @@ enum program_log_level { PROGRAM_LOG_DEBUG, PROGRAM_LOG_INFO, PROGRAM_LOG_WARN, 
 
 struct program_log {
     enum program_log_level level;
-    struct program_code message;              /* count 0: not given */
-    struct program_code data;                 /* count 0: not given */
+    struct program_code message; /* Empty if the argument was omitted. */
+    struct program_code data; /* Empty if the argument was omitted. */
 };
 
-/* ---- windows and aggregates (7) ---- */
+/* ---- Windows and aggregates ---- */
 enum aggregate {
 #define X(name, text, args_min, args_max, keeps_values, signature) name,
 #include "common/vpl/aggregates.def"
 #undef X
     AGGREGATE_KINDS
 };
-struct program_aggregate {    /* its result is what OP_GIVEN reads at its index + 1; at 0 stands the partition key */
+/* An aggregate function call. OP_GIVEN reads the result of aggregate i at index i + 1, and the partition key at index
+ * 0. */
+struct program_aggregate {
     enum aggregate kind;
-    uint32_t argument;        /* index into arguments; NONE: count() */
-    uint32_t shown;           /* top: what is shown of the events; else NONE */
-    double number;            /* percentile: p; ema, top: n */
+    uint32_t argument; /* Index into program_window.arguments, or PROGRAM_NONE for count(). */
+    uint32_t shown; /* The argument whose values top() returns, or PROGRAM_NONE. */
+    double number; /* The constant argument of percentile(), ema() or top(). */
 };
 enum program_window_kind {
-    PROGRAM_WINDOW_ALL,       /* `aggregate` without window: a result for each event, over all since the state began */
+    /* An .aggregate without a window. Each event produces a running result over all events so far. */
+    PROGRAM_WINDOW_ALL,
     PROGRAM_WINDOW_TIME,
     PROGRAM_WINDOW_COUNT,
     PROGRAM_WINDOW_SESSION,
@@ -239,170 +248,186 @@ enum program_window_kind {
 };
 struct program_window {
     enum program_window_kind kind;
-    int64_t length;           /* ms, or events; session: the gap */
-    int64_t slide;            /* 0: tumbling */
-    int64_t offset;           /* time: boundaries lie at offset + n * (slide or length) */
-    bool is_from_first;       /* ... no, they count from the first event of the partition */
-    int64_t keep;             /* time: so long after its last event a partition gives results of empty windows; 0: it does not */
-    struct program_argument value;            /* while: consecutive events with an equal one belong together */
-    bool has_aggregate;       /* no: the events are released one by one */
+    int64_t length; /* The window size in ms or events, or the session gap in ms. */
+    int64_t slide; /* The slide interval, or 0 for a tumbling window. */
+    int64_t offset; /* Shifts the boundaries of a time window by this many ms. */
+    bool is_from_first; /* If true, boundaries are aligned to the partition's first event instead of `offset`. */
+    int64_t keep; /* How long a partition reports empty time windows after its last event, in ms. 0 disables this. */
+    struct program_argument value; /* The `while:` expression. Consecutive events with equal values form one window. */
+    bool has_aggregate; /* If false, the window releases its events one at a time. */
     const struct program_argument *arguments;
     uint32_t arguments_count;
     const struct program_aggregate *aggregates;
     uint32_t aggregates_count;
-    struct program_argument group;            /* one result for each of its values; code.count 0: one for all */
+    /* The window produces one result per value of this expression, or a single result if the code is empty. */
+    struct program_argument group;
 };
 
-/* ---- prev, changed (5.4) ---- */
+/* ---- prev() and .changed ---- */
 struct program_recalled {
-    struct program_argument value;            /* evaluated for each event */
-    uint32_t events;          /* so many of its last results are remembered, per partition */
+    struct program_argument value; /* Evaluated for each event. */
+    uint32_t events; /* Number of past values stored per partition. */
 };
 struct program_earlier {
-    uint32_t value;           /* index into values */
-    uint32_t back;            /* its result `back` events ago */
+    uint32_t value; /* Index into program_prev.values. */
+    uint32_t back; /* How many events to look back. */
 };
-struct program_recall {       /* the next operator reads by OP_GIVEN these, and behind them the values of its own event */
+/* The values that the next operator reads with OP_GIVEN. The results of `refs` come first, followed by the current
+ * event's `values`. */
+struct program_recall {
     const struct program_earlier *earlier;
     uint32_t earlier_count;
     const struct program_recalled *values;
     uint32_t values_count;
 };
-struct program_changed {      /* an event passes if something differs from the one that passed last */
+struct program_changed { /* Passes an event if its values differ from those of the last event that passed. */
     const struct program_argument *values;
-    uint32_t values_count;    /* 0: all fields are compared */
-    uint32_t by;              /* index into constants: numbers that differ by less are equal; or NONE */
-    int64_t every_ms;         /* it also passes if that one is so old; 0: it does not */
+    uint32_t values_count; /* If 0, all fields are compared. */
+    /* The deadband as an index into program.constants, or PROGRAM_NONE. Smaller differences are ignored. */
+    uint32_t by;
+    int64_t every_ms; /* An unchanged event also passes this long after the last one that passed. 0 disables this. */
 };
 
-/* ---- sequences (9) ---- */
-enum program_loop {           /* how many events a step takes */
-    PROGRAM_LOOP_NONE,        /* one */
-    PROGRAM_LOOP_MAYBE,       /* B?: at most one */
-    PROGRAM_LOOP_MANY,        /* B+, all B: one or more */
-    PROGRAM_LOOP_ANY,         /* B* */
+/* Sequences. A run is a partial match in progress. */
+enum program_loop { /* The quantifier of a sequence step. */
+    PROGRAM_LOOP_NONE, /* Exactly one event. */
+    PROGRAM_LOOP_MAYBE, /* At most one event (`B?`). */
+    PROGRAM_LOOP_MANY, /* One or more events (`B+` or `all B`). */
+    PROGRAM_LOOP_ANY, /* Any number of events (`B*`). */
 };
 static inline bool program_loop_is_optional(enum program_loop loop) { return loop == PROGRAM_LOOP_MAYBE || loop == PROGRAM_LOOP_ANY; }
-static inline bool program_loop_is_open(enum program_loop loop) { return loop >= PROGRAM_LOOP_MANY; }          /* takes several */
+static inline bool program_loop_is_open(enum program_loop loop) { return loop >= PROGRAM_LOOP_MANY; }
 enum program_capture_kind {
-    PROGRAM_CAPTURE_FIELD,    /* `path` of the event; of the last one if there are several */
-    PROGRAM_CAPTURE_ITEM,     /* the same for a built event: what would be written as it stands is not read */
-    PROGRAM_CAPTURE_TIME,     /* its member `timestamp`, else its time */
-    PROGRAM_CAPTURE_EVENT,    /* all of it, as a part of the match; of a loop the array of all */
-    PROGRAM_CAPTURE_COUNT,    /* of a loop: the number of events */
-    PROGRAM_CAPTURE_TIMES,    /* of a loop that comes first: when each event came */
+    PROGRAM_CAPTURE_FIELD, /* The value at `path`. For a repeated step, it comes from the last event. */
+    /* Like PROGRAM_CAPTURE_FIELD, but for output. A value that can be copied verbatim is not parsed. */
+    PROGRAM_CAPTURE_ITEM,
+    PROGRAM_CAPTURE_TIME, /* The `timestamp` field, or the event time if there is no such field. */
+    PROGRAM_CAPTURE_EVENT, /* The whole event, or an array of all events for a repeated step. */
+    PROGRAM_CAPTURE_COUNT, /* The number of events matched by a repeated step. */
+    PROGRAM_CAPTURE_TIMES, /* The time of each event matched by a repeated first step. */
 };
-struct program_capture {      /* what a run remembers of the event of a step; OP_GIVEN reads it in conditions of later ones */
+/* A value stored from the event of a step. Conditions of later steps read it with OP_GIVEN. */
+struct program_capture {
     enum program_capture_kind kind;
     uint32_t step;
-    uint32_t path;            /* field: of a sequence a top-level one */
+    uint32_t path; /* The captured path. For a step condition, it is a top-level field. */
 };
-struct program_part_read {    /* what a path means behind a join or sequence: the first of these captures that is there */
+/* Maps a path that is read after a join or sequence to a range of captures. The first capture that is present supplies
+ * the value. */
+struct program_part_read {
     uint32_t path;
     uint32_t capture;
-    uint32_t captures_count;  /* one, or of a bare name one for each event */
+    uint32_t captures_count; /* 1 for a qualified path, or one capture per event for an unqualified name. */
 };
-#define PROGRAM_LENGTH_MEMBER "#"             /* b.#: the number of events of a loop; no program can say that */
-struct program_comparison {   /* path `kind` capture */
+/* Pseudo-field for the event count of a repeated step. It is not a valid VPL identifier. */
+#define PROGRAM_LENGTH_MEMBER "#"
+struct program_comparison { /* Compares a field of the incoming event with a captured value. */
     enum predicate_kind kind;
     uint32_t path;
     uint32_t capture;
 };
-/* An event is taken if all of this is true; what is not there counts as true. */
+/* The condition of a step. An event matches if all components are true. Empty components count as true. */
 struct program_condition {
-    struct program_code code; /* about the event alone */
-    uint32_t predicate;       /* the same as index into predicates, or NONE */
+    struct program_code code; /* The component that depends only on the incoming event. */
+    uint32_t predicate; /* The predicate equivalent to `code`, or PROGRAM_NONE. */
     struct program_comparison *comparisons;
     uint32_t comparisons_count;
-    struct program_code rest; /* reads captures otherwise */
+    struct program_code rest; /* The remaining conditions that read captures. */
 };
 struct program_step {
-    struct text name;         /* of its part in the match; empty: it has none */
+    struct text name; /* The name of the step's event in the match. Empty if unnamed. */
     uint32_t input;           /* index into the stream's inputs */
     enum program_loop loop;
     struct program_condition condition;
-    struct program_condition again;           /* loop: also, as soon as it has an event */
-    int64_t within_ms;        /* since the first event of the run; 0: no limit */
-    int64_t since_previous_ms;                /* the same since the step before */
+    struct program_condition again; /* An additional condition for the second and later events of a repeated step. */
+    int64_t within_ms; /* Time limit since the first event of the run, or 0 for no limit. */
+    int64_t since_previous_ms; /* Time limit since the previous step, or 0 for no limit. */
     uint32_t group;
 };
-struct program_negation {     /* an event that it takes ends the run */
+struct program_negation { /* An event that matches a negation cancels the run. */
     uint32_t input;
     struct program_condition condition;
-    uint32_t active;          /* a bit for each step that may be the run's last one so far */
+    uint32_t active; /* Bit i is set if the negation applies while step i is the last matched step. */
 };
 #define PROGRAM_GROUPS_MAX 4u
 #define PROGRAM_ALTERNATIVES_MAX 16u
-struct program_match {        /* one alternative */
-    uint32_t inputs_count;    /* of the stream: the alternatives need not use all of them */
+struct program_match { /* One alternative of a sequence. */
+    uint32_t inputs_count; /* Number of inputs of the stream. An alternative may use only some of them. */
     const struct program_step *steps;
     uint32_t steps_count;
     const struct program_negation *negations;
     uint32_t negations_count;
     const struct program_capture *captures;
     uint32_t captures_count;
-    const struct program_part_read *reads;    /* all that is read of a match */
+    const struct program_part_read *reads; /* The paths that downstream operators read from a match. */
     uint32_t reads_count;
-    bool is_whole;            /* no, all of it may be: the captures of kind EVENT are its parts */
-    uint32_t groups_count;    /* of AND: steps are in order within each group; else 1 */
-    /* Every other step and negation wants one field of its event to equal one of the first step's event: then runs are found by that value, and the
-     * conditions do not repeat it. By input: the path that leads to runs, or NONE. NULL: there is no such field. */
+    /* True if the whole match is needed. The PROGRAM_CAPTURE_EVENT captures are then used instead of `reads`. */
+    bool is_whole;
+    uint32_t groups_count; /* Number of AND operands, or 1. Steps match in order within each group. */
+    /* Set if every later step and negation requires one of its fields to equal the field `link` of the first event,
+     * otherwise NULL. Runs are then indexed by that value, and the equality is removed from the conditions. links[i] is
+     * the path to look up for input i, or PROGRAM_NONE. */
     const uint32_t *links;
-    uint32_t link;            /* path of the first step's field */
-    bool is_absence;          /* complete runs match when the limit of the last step has passed */
+    uint32_t link; /* Path of the correlation field in the first step's event. */
+    /* True if the sequence ends with a negation. A complete run then matches when its time limit expires. */
+    bool is_absence;
 };
 
-/* ---- events of several sources (8) ---- */
-struct program_key {          /* what events are found by, side by side */
-    const struct program_argument *fields;    /* of the side's event; those behind the first are equal to it, or there is no key */
+/* ---- Joins and lookups ---- */
+struct program_key { /* One component of the join key, for one side. */
+    /* Fields of the side's event. The event has no key unless all of them are equal. */
+    const struct program_argument *fields;
     uint32_t fields_count;
 };
-struct program_side {         /* in order of the stream's inputs */
-    struct text name;         /* of the part */
-    const struct program_key *keys;           /* program_join.keys_count */
+struct program_side { /* One side of a join. Sides are in the same order as the stream's inputs. */
+    struct text name; /* The name of this side in the joined event. */
+    const struct program_key *keys; /* Has program_join.keys_count elements. */
 };
 struct program_join {
-    int64_t length_ms;        /* so old may the events be */
-    const struct program_capture *captures;   /* step: the side */
+    int64_t length_ms; /* Maximum age of the events that can be joined. */
+    const struct program_capture *captures; /* In these captures, `step` is the index of the side. */
     uint32_t captures_count;
-    const struct program_part_read *reads;    /* all that is read of a joined event */
+    const struct program_part_read *reads; /* The paths that downstream operators read from a joined event. */
     uint32_t reads_count;
-    bool is_whole;            /* no, all of it may be: the captures are the events, side by side */
+    /* True if the whole joined event is needed. There is then one event capture per side, and `reads` is empty. */
+    bool is_whole;
     const struct program_side *sides;
     uint32_t sides_count;
-    uint32_t keys_count;      /* 0: all events belong together */
+    uint32_t keys_count; /* If 0, all events have the same key. */
 };
-struct program_table {        /* a stream or type that some .lookup names */
+struct program_table { /* A stream or event type that is used as a .lookup table. */
     struct text name;
     uint32_t number;          /* index into program.tables */
-    const struct program_capture *columns;    /* what expressions read of its rows */
+    const struct program_capture *columns; /* The values that expressions read from the rows. */
     uint32_t columns_count;
 };
-#define PROGRAM_ASKED UINT16_MAX              /* instead of a column: is there a row? */
+#define PROGRAM_ASKED UINT16_MAX /* A pseudo-column for OP_LOOKED_UP that tests whether a row was found. */
 struct program_lookup {
     const struct program_table *table;
-    uint32_t input;           /* of the stream: by it the rows come, straight to this operator */
-    const struct program_argument *fields;    /* of a row */
-    const struct program_argument *values;    /* of an event: what they have to equal */
+    uint32_t input; /* The stream input that delivers table rows directly to this operator. */
+    const struct program_argument *fields; /* The key fields of a row. */
+    const struct program_argument *values; /* The expressions on the event that must equal `fields`. */
     uint32_t fields_count;
-    const struct program_capture *columns;    /* what is read of a row behind this lookup: by name, so that no other one changes it */
-    const uint32_t *places;   /* of these among the columns of the table */
+    /* The columns read downstream of this lookup. They are sorted by name, so that other lookups do not affect the
+     * state layout. */
+    const struct program_capture *columns;
+    const uint32_t *places; /* The index of each column in table->columns. */
     uint32_t columns_count;
 };
 
-struct program_term {         /* what a condition reads beside its event: prev(x), a field of a table */
-    struct text text;         /* as it was written, on one line */
+struct program_term { /* A value that a condition reads from outside its event, such as prev(x) or a table field. */
+    struct text text; /* The source text, joined into one line. */
     struct program_code code;
 };
-/* Of a condition: one of the parts that must all be true (`and`). */
+/* One `and` operand of a condition. Clauses are used to explain why an event was filtered out. */
 struct program_clause {
-    struct text text;         /* as it was written, on one line */
+    struct text text; /* The source text, joined into one line. */
     struct program_code code;
     struct program_reads reads;
     const struct program_term *terms;
     uint32_t terms_count;
     uint32_t line;
-    uint32_t branch;          /* of a merge: the clauses of one branch stand together */
+    uint32_t branch; /* Index of the merge branch. The clauses of a branch are adjacent. */
 };
 
 enum operator_kind {
@@ -412,79 +437,83 @@ enum operator_kind {
     OPERATOR_COUNT
 };
 
-struct program_span {         /* where something is written: from 1, columns in code points; the end is behind it */
+/* A source range with an exclusive end. Lines and columns start at 1, and columns count code points. */
+struct program_span {
     uint32_t line, column, end_line, end_column;
 };
 
 struct program_operator {
     enum operator_kind kind;
-    const char *word;         /* by which people know it: `first` is a limit, too */
-    struct program_code code; /* where: the condition; partition_by, distinct: the value, see `path`; process: the call */
-    uint32_t path;            /* `code` is just this path, or NONE */
-    uint32_t predicate;       /* where: index into predicates, or NONE */
-    const struct program_clause *clauses;     /* where: only if vpl_options.has_clauses */
+    const char *word; /* The name shown to users. For example, an OPERATOR_LIMIT may be called "first". */
+    /* The condition of .where, the key of .partition_by or .distinct, or the call of .process. */
+    struct program_code code;
+    uint32_t path; /* The path index if `code` only reads a field, otherwise PROGRAM_NONE. */
+    uint32_t predicate; /* For .where, an index into program.predicates or PROGRAM_NONE. */
+    const struct program_clause *clauses; /* Set for .where if vpl_options.has_clauses is true. */
     uint32_t clauses_count;
-    uint32_t line;            /* of its word; 0: it has none in the chain */
-    struct program_span span; /* from its dot; without a word, that of the head of its stream */
-    const struct program_item *items;         /* select, emit, print, window with aggregate */
+    uint32_t line; /* Source line of the operator name, or 0 for an implicit operator. */
+    /* Starts at the operator's dot. An implicit operator uses the span of the stream's head. */
+    struct program_span span;
+    const struct program_item *items; /* For .select, .emit, .print and .aggregate. */
     uint32_t items_count;
-    struct text type;         /* emit, timer: type of the built event, unless an item event_type gives one */
-    bool is_all;              /* select, emit: all fields of the event, then the items; distinct(): all fields; print(): the event's JSON */
-    struct program_sink sink; /* to */
-    struct program_log log;   /* log */
-    const struct program_window *window;      /* window */
-    const struct program_match *match;        /* match; `code` is the partition key, if there is one */
-    const struct program_recall *recall;      /* recall */
-    const struct program_changed *changed;    /* changed */
-    const struct program_join *join;          /* join */
-    const struct program_lookup *lookup;      /* lookup */
-    int64_t number;           /* limit: events; debounce, throttle, timer: ms */
+    struct text type; /* The type of the events that the operator builds, unless an `event_type` item overrides it. */
+    bool is_all; /* True if the operator uses the whole event, as in .select(*), .emit(*), .distinct() and .print(). */
+    struct program_sink sink;
+    struct program_log log;
+    const struct program_window *window;
+    const struct program_match *match; /* For a sequence. `code` holds the partition key, if there is one. */
+    const struct program_recall *recall;
+    const struct program_changed *changed;
+    const struct program_join *join;
+    const struct program_lookup *lookup;
+    int64_t number; /* The event count of .limit, or the interval in ms of .debounce, .throttle or timer(). */
 };
 
 enum program_input_kind {
-    PROGRAM_INPUT_FROM,       /* type `type` through `from` */
-    PROGRAM_INPUT_TYPE,       /* every event of type `type` (5.2) */
-    PROGRAM_INPUT_STREAM,     /* what reaches the end of stream `stream` */
-    PROGRAM_INPUT_TIMER       /* nothing: the first operator makes the events */
+    PROGRAM_INPUT_FROM, /* Events of `type` that arrive through the subscription `from`. */
+    PROGRAM_INPUT_TYPE, /* All events of `type`. */
+    PROGRAM_INPUT_STREAM, /* The output of `stream`. */
+    PROGRAM_INPUT_TIMER /* No input. The stream's first operator generates the events. */
 };
 
-enum program_naming {         /* how the messages of a .from say their type (6.2) */
-    PROGRAM_NAMED_AS_USUAL,   /* by `event_type`, or by `type` if the program knows the name */
-    PROGRAM_NAMED_BY_MEMBER,  /* by type_path */
+enum program_naming { /* How a source determines the event type of a message. */
+    PROGRAM_NAMED_AS_USUAL, /* Use the `event_type` field, or the `type` field if the program mentions that type. */
+    PROGRAM_NAMED_BY_MEMBER, /* Use the field at type_path. */
     PROGRAM_NAMED_BY_NONE,
 };
 
-struct program_from {         /* 6.2; connector defaults are already applied */
+struct program_from { /* The settings of a .from, with the connector's defaults applied. */
     uint32_t connector;       /* index into connectors */
-    struct text topic;        /* filter; empty if the connector's kind has none */
+    struct text topic; /* The topic filter. Empty if the connector type has no topics. */
     uint8_t qos;
-    struct text share;        /* empty: none */
-    struct text dead_letter;  /* empty: none */
-    struct text sequence;     /* top-level field that numbers the events of a topic; empty: none */
-    uint32_t sequence_path;   /* the same as an index into paths, or NONE */
+    struct text share; /* The shared subscription group, or empty. */
+    struct text dead_letter; /* The dead letter topic, or empty. */
+    struct text sequence; /* The top-level field that holds a per-topic sequence number, or empty. */
+    uint32_t sequence_path; /* The path index of `sequence`, or PROGRAM_NONE. */
     enum program_naming naming;
     struct text type_member;
-    uint32_t type_path;       /* the same as an index into paths, or NONE */
-    bool is_value;            /* any payload v is the event {"value": v} */
-    struct program_argument time;             /* of the event, in ms or as text; code.count 0: that of its arrival */
+    uint32_t type_path; /* The path index of `type_field`, or PROGRAM_NONE. */
+    bool is_value; /* If true, each payload v becomes the event {"value": v}. */
+    /* Yields the event time, in ms or as a string. If the code is empty, the arrival time is used. */
+    struct program_argument time;
     int64_t lateness_ms;
-    int64_t ahead_ms_max;     /* later than so long after its arrival no event can have happened */
+    int64_t ahead_ms_max; /* How far an event's time may be ahead of its arrival time. */
 };
 
-/* One source of a stream. A merge has one per distinct source, however many branches name it. */
+/* One input of a stream. A merge has one input per distinct source, even if several branches use it. */
 struct program_input {
-    uint32_t enters;          /* the operator that its events go to first: 0, but for the rows of a .lookup */
+    uint32_t enters; /* Index of the operator that receives the events. It is 0 except for the rows of a .lookup. */
     enum program_input_kind kind;
-    uint32_t type;            /* from, type: index into types, else NONE */
-    uint32_t stream;          /* stream: index into streams, else NONE */
-    struct program_code code; /* merge branches with `where`: the event is taken if this is exactly true; count 0: always */
-    uint32_t predicate;       /* as in struct program_operator, and so are the clauses */
+    uint32_t type; /* Index into program.types, or PROGRAM_NONE for stream and timer inputs. */
+    uint32_t stream; /* Index into program.streams for a stream input, otherwise PROGRAM_NONE. */
+    struct program_code code; /* The `where` condition of a merge branch. Empty code accepts every event. */
+    uint32_t predicate; /* The predicate equivalent to `code`, or PROGRAM_NONE. */
     const struct program_clause *clauses;
     uint32_t clauses_count;
     struct program_from from;
 };
 
-struct program_feed {         /* who takes an event: streams[stream].inputs[input] */
+struct program_feed { /* A destination of events: streams[stream].inputs[input]. */
     uint32_t stream;
     uint32_t input;
 };
@@ -493,38 +522,43 @@ struct program_stream {
     struct text name;
     const struct program_input *inputs;
     uint32_t inputs_count;
-    uint32_t tables_count;    /* the last of the inputs bring rows for a .lookup */
+    uint32_t tables_count; /* Number of inputs that deliver .lookup rows. They come last in `inputs`. */
     const struct program_operator *operators;
     uint32_t operators_count;
     const struct program_feed *consumers;     /* in declaration order */
     uint32_t consumers_count;
-    struct program_reads reads;               /* its own inputs and operators, functions included; consumers not */
-    uint32_t line, column;    /* of its name */
-    struct program_span head; /* its source, and what belongs to a sequence or join there */
-    uint64_t fingerprint;     /* equal in two programs: it says the same, and what it may use of other declarations does */
-    bool is_terminal;         /* 5.3: what reaches its end is an output */
+    /* The paths read by this stream and the functions it calls, excluding downstream streams. */
+    struct program_reads reads;
+    uint32_t line, column; /* Position of the stream's name in the source. */
+    /* The span of the stream's source, including the operators that configure a sequence or join. */
+    struct program_span head;
+    uint64_t fingerprint; /* A hash of the stream and the declarations that it uses. See fingerprint.h. */
+    bool is_terminal; /* True if the stream's events are outputs of the program although it has no sink. */
 };
 
-/* Does what comes by the input only change a table? Then it causes nothing. */
+/* True if the input only updates a lookup table, and therefore produces no output. */
 static inline bool program_brings_rows(const struct program_stream *stream, uint32_t input)
 {
     return input >= stream->inputs_count - stream->tables_count;
 }
-/* An event that several inputs take comes by this one as the i-th: what is a row of a .lookup, too, is that first. */
+/* Returns the i-th input in delivery order. Table inputs come first, so an event that is also a row updates the table
+ * before it is processed. */
 static inline uint32_t program_input_at(const struct program_stream *stream, uint32_t i)
 {
     return i < stream->tables_count ? stream->inputs_count - stream->tables_count + i : i - stream->tables_count;
 }
 
-/* A name that the type of an event can have here. Of one that a stream names as source: who takes such events, in declaration order (from
- * inputs included: the engine checks connector and filter, 5.2). Nobody takes the others: declared types without a stream, names of streams. */
+/* An event type that the program mentions. `feeds` lists the stream inputs that read it, in declaration order. For
+ * .from inputs, the engine must also check the connector and topic filter. Unused declared types and stream names have
+ * no feeds. */
 struct program_type {
     struct text name;
     const struct program_feed *feeds;
     uint32_t feeds_count;
-    struct program_reads reads;               /* of all streams these events can reach, built ones on the way included */
-    bool is_declared;         /* by `event` */
-    bool has_from;            /* some .from names it; if not it can only be injected (W031) */
+    /* The paths read by all streams downstream of this type, even after an operator builds new events. */
+    struct program_reads reads;
+    bool is_declared; /* True if the type has an `event` declaration. */
+    bool has_from; /* True if a .from reads the type. Otherwise its events can only be injected (W031). */
 };
 
 struct program {
@@ -532,7 +566,7 @@ struct program {
     uint32_t instructions_count;
     const struct constant *constants;
     uint32_t constants_count;
-    const struct text *fields;                /* distinct top-level names of `paths` */
+    const struct text *fields; /* The distinct first segments of `paths`. */
     uint32_t fields_count;
     const struct program_path *paths;
     uint32_t paths_count;
@@ -546,7 +580,8 @@ struct program {
     uint32_t loads_count;
     const struct program_function *functions;
     uint32_t functions_count;
-    const struct program_operator *emits;     /* each `emit T(items)` of the functions: as .emit, but the items have no code */
+    /* The `emit` statements in functions. Their items have no code, because the values come from the stack. */
+    const struct program_operator *emits;
     uint32_t emits_count;
     const struct program_type *types;
     uint32_t types_count;
@@ -554,8 +589,8 @@ struct program {
     uint32_t tables_count;
     const struct program_stream *streams;     /* in declaration order */
     uint32_t streams_count;
-    uint32_t statements_count;                /* declarations and statements of the source, for `perun check` */
-    struct arena arena;                       /* owns all of the above, this struct included */
+    uint32_t statements_count; /* Number of top-level statements, reported by `perun check`. */
+    struct arena arena; /* Owns all of the program's memory, including this struct. */
     size_t expanded_bytes;    /* length of the source after expanding loops and imports */
 };
 
@@ -563,7 +598,8 @@ struct program {
 
 enum vpl_mode { VPL_CHECK, VPL_SIMULATE, VPL_RUN, VPL_DEPLOY };
 
-struct vpl_connector {        /* one that the cluster supplies, or a file for it; borrowed during the call */
+/* A connector provided by the cluster or a connectors file. Borrowed for the duration of vpl_compile(). */
+struct vpl_connector {
     struct text name;
     struct text kind;
     const struct program_param *params;
@@ -571,44 +607,56 @@ struct vpl_connector {        /* one that the cluster supplies, or a file for it
 };
 
 struct vpl_file {
-    const char *name;         /* as it is shown */
+    const char *name; /* The file name shown in diagnostics. */
     struct text source;
 };
 
-struct vpl_files {            /* those that a program imports */
+struct vpl_files { /* A callback through which the compiler reads imported files. */
     void *self;
-    /* What `path` means in file number `from`; the program itself is 0, the others have the numbers that this gives them. The same file has
-     * the same one always. What it returns is borrowed until the next call. NULL: it cannot be read, and *why says why. */
+    /* Opens `path` relative to file number `from`, where 0 is the main program. Sets *number, which must always be the
+     * same for the same file. The result is valid until the next call. Returns NULL and sets *why if the file cannot be
+     * read. */
     const struct vpl_file *(*open)(void *self, uint32_t from, struct text path, uint32_t *number, const char **why);
 };
 
 struct vpl_options {
-    enum vpl_mode mode;       /* decides E032 or W032, and E035 */
-    const struct vpl_connector *connectors;   /* a connector of the program hides one of the same name */
+    enum vpl_mode mode; /* Determines which connector types and features are available. */
+    /* A connector declared in the program shadows one here with the same name. */
+    const struct vpl_connector *connectors;
     uint32_t connectors_count;
-    const struct vpl_files *files;            /* NULL: there are none */
-    uint32_t replicas;        /* 0 is 1. More of them share the events: by the value of a field, or if that is NULL in turns */
+    const struct vpl_files *files; /* NULL if imports are not available. */
+    /* 0 means 1. Events are distributed across replicas by partition_key, or round-robin if that is NULL. */
+    uint32_t replicas;
     const char *partition_key;
-    bool was_accepted;        /* by a coordinator, perhaps of an older version: unknown parameters are ignored */
-    bool has_clauses;         /* conditions are there in their parts, too: for who asks why an event was not taken */
-    bool has_masks;           /* passwords may be "***" (secrets.h): it is only looked at, or tried */
-    bool has_all_connectors;  /* there are no others. If not, W033 takes the place of E030 where no connection is opened */
+    /* True if a coordinator, possibly of an older version, already accepted the program. Unknown parameters are then
+     * ignored. */
+    bool was_accepted;
+    /* Also compile the individual clauses of conditions, to explain why an event was filtered out. */
+    bool has_clauses;
+    bool has_masks; /* Allow masked secrets ("***"), because the program will only be inspected or simulated. */
+    /* True if `connectors` is complete. Otherwise, an unknown connector is only a warning (W033) in check and simulate
+     * mode. */
+    bool has_all_connectors;
 };
 
-/* Adds the diagnostics of `source`, sorted and cut to LIMIT_VPL_DIAGNOSTICS_MAX, to `why` (empty before). Without error the caller
- * owns *out (program_free). ERR_INVALID: `why` holds at least one error. */
+/* Compiles `source`. On success, returns 0 and sets *out, which the caller frees with program_free(). Returns
+ * ERR_INVALID if the source has errors. In both cases, adds up to LIMIT_VPL_DIAGNOSTICS_MAX diagnostics in position
+ * order to `why`, which must be empty. `options` may be NULL. */
 MUST_CHECK int vpl_compile(struct program **out, struct text source, const struct vpl_options *options, struct diag_list *why);
-void program_free(struct program *program);                   /* NULL allowed */
-const struct program_stream *program_stream_find(const struct program *program, struct text name);        /* NULL: it has none */
-bool program_remembers(const struct program_stream *stream);  /* it has operators that remember events */
+void program_free(struct program *program); /* `program` may be NULL. */
+/* Returns NULL if there is no such stream. */
+const struct program_stream *program_stream_find(const struct program *program, struct text name);
+bool program_remembers(const struct program_stream *stream); /* True if the stream has a stateful operator. */
 
-struct program_subscription {                                 /* what a broker is asked for; borrows from the program */
+struct program_subscription { /* A broker subscription. Its strings are borrowed from the program. */
     uint32_t connector;
-    struct text filter;                                       /* without "$share/<share>/", which the subscriber adds if share is not empty */
+    /* The topic filter without the "$share/<share>/" prefix, which the subscriber adds if `share` is set. */
+    struct text filter;
     struct text share;
-    uint8_t qos;                                              /* the highest of the sources that it brings */
+    uint8_t qos; /* The highest QoS of the sources that the subscription covers. */
 };
-/* Brokers may send a message once for each subscription that matches it, so what one brings no other asks for. The caller frees the result. */
+/* Returns the subscriptions that the program needs. Filters covered by a wider one are omitted, because a broker may
+ * deliver a message once per matching subscription. The caller frees the array. */
 struct program_subscription *program_subscriptions(const struct program *program, uint32_t *count);
 bool program_subscription_brings(const struct program_subscription *subscription, const struct program_from *from);
 
@@ -618,5 +666,6 @@ void program_append_type_fix(struct text_builder *out, struct text stream, struc
 const char *opcode_name(enum opcode opcode);
 const char *builtin_name(enum builtin builtin);
 
-/* The text form of section 10: a line per diagnostic, the source line and a caret under it, and how many were left out. */
-void vpl_diag_text(struct text_builder *out, const struct vpl_file *files, const struct diag_list *list);      /* files[diag.file] */
+/* Formats diagnostics for a terminal, each with its source line and a caret, followed by the number of omitted
+ * diagnostics. `files` is indexed by diag.file. */
+void vpl_diag_text(struct text_builder *out, const struct vpl_file *files, const struct diag_list *list);

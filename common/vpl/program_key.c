@@ -1,3 +1,4 @@
+/* Locates the partition key within the state keys of operators. */
 #include "common/vpl/program_key.h"
 
 static bool is_field(const struct program *program, uint32_t path, const char *field)
@@ -39,11 +40,12 @@ bool program_key_place(const struct program *program, const struct program_strea
     const struct program_operator *op = &stream->operators[at];
     *out = (struct program_key_place){ .is_last = op->kind != OPERATOR_JOIN && op->kind != OPERATOR_LOOKUP };
     switch (op->kind) {
-    case OPERATOR_TIMER: return true;                       /* it has no key: like such events it is the first replica's */
+    /* A timer has no key. Like events without a key, it belongs to the first replica. */
+    case OPERATOR_TIMER: return true;
     case OPERATOR_JOIN: return find_in_join(program, op->join, field, &out->values_before);
     case OPERATOR_LOOKUP: return find_in_lookup(program, op->lookup, field, &out->values_before);
     case OPERATOR_MATCH: return op->match->links == NULL && op->code.count > 0 && is_field(program, op->path, field);
-    case OPERATOR_DISTINCT:                                 /* what it tells apart, then the partition */
+    case OPERATOR_DISTINCT: /* The state key is the distinct value followed by the partition key. */
         out->is_last = op->is_all || !is_field(program, op->path, field);
         out->values_before = out->is_last;
         return !out->is_last || is_partitioned_by(program, stream, at, field);

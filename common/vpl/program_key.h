@@ -1,13 +1,15 @@
-/* Can what an operator remembers be told apart by the field that replicas share events out by? Then it can go with its value to another replica. */
+/* Locates the pipeline's partition key within the state keys of operators. State that is keyed by this field can be
+ * redistributed when the number of replicas changes. The functions only read the program and are thread-safe. */
 #pragma once
 
 #include "common/vpl/program.h"
 
-struct program_key_place {    /* of the field in the keys of an operator */
+struct program_key_place { /* The position of the partition key field within an operator's state key. */
     uint32_t values_before;
-    bool is_last;             /* it stands as a partition key does, not as one of several values */
+    bool is_last; /* True if the field is encoded as the trailing partition key, and not as one of several values. */
 };
-/* False: the key is computed, or has the field in no place that is known. Of an operator that remembers. */
+/* Locates `field` in the state key of the stateful operator at index `at`. Returns false if the key is computed or the
+ * position of the field is unknown. */
 bool program_key_place(const struct program *program, const struct program_stream *stream, uint32_t at, const char *field, struct program_key_place *out);
-/* It is known for all that the stream remembers. */
+/* True if `field` can be located in the state key of every stateful operator of the stream. */
 bool program_is_keyed_by(const struct program *program, const struct program_stream *stream, const char *field);

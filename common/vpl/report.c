@@ -1,3 +1,4 @@
+/* Collects and renders diagnostics, and suggests similar names. */
 #include "common/vpl/report.h"
 
 #include <ctype.h>
@@ -25,7 +26,7 @@ const char *front_line(struct front *front, struct position at, struct position 
     if (front_file(front, at) == front_file(front, from)) return front_format(front, "line %u", at.line);
     uint32_t origin = at.origin;
     while (origin != 0 && !front->origins.items[origin - 1].is_file) origin = front->origins.items[origin - 1].outer;
-    if (origin == 0) return front_format(front, "line %u of the program itself", at.line);
+    if (origin == 0) return front_format(front, "line %u of the main file", at.line);
     return front_format(front, "line %u of %.*s", at.line, TEXT_ARGS(front->origins.items[origin - 1].name));
 }
 
@@ -36,7 +37,7 @@ static bool is_after(const struct front *front, struct position a, struct positi
     return a.line > b.line || (a.line == b.line && a.column > b.column);
 }
 
-/* Where a finding at `at` belongs, behind those of the same position; the list's end if it is full of earlier ones. */
+/* Returns the index at which to insert a finding at `at`, after any findings with the same position. */
 static uint32_t place_of(const struct front *front, struct position at)
 {
     uint32_t place = front->findings_count;
@@ -44,7 +45,8 @@ static uint32_t place_of(const struct front *front, struct position at)
     return place;
 }
 
-/* What goes when one more belongs at `place` of a full list: the last warning, else the last error; findings_count: the new one. */
+/* Chooses the finding to drop from a full list: the last warning, or else the last error. Returns findings_count if the
+ * new finding should be dropped. */
 static uint32_t one_too_many(const struct front *front, enum diag_severity severity, uint32_t place)
 {
     uint32_t warnings_end = front->findings_count;
@@ -54,7 +56,7 @@ static uint32_t one_too_many(const struct front *front, enum diag_severity sever
     return (warnings_end > 0 ? warnings_end : front->findings_count) - 1;
 }
 
-/* The same mistake in another copy of a loop's body. */
+/* True if the diagnostic was already reported for another iteration of a declaration loop. */
 static bool is_repeated(const struct front *front, enum code code, struct position at, uint32_t place)
 {
     for (; at.origin != 0 && place > 0 && !is_after(front, at, front->findings[place - 1].at); place--)
@@ -62,7 +64,8 @@ static bool is_repeated(const struct front *front, enum code code, struct positi
     return false;
 }
 
-/* " (i=3", in a loop inside that one " (i=3, j=1"; false: in no loop of its file */
+/* Appends the values of the enclosing loop variables, such as " (i=3, j=1". Returns false if there is no enclosing loop
+ * in the same file. */
 static bool append_copy(const struct front *front, uint32_t index, struct text_builder *out)
 {
     if (index == 0 || front->origins.items[index - 1].is_file) return false;
@@ -110,7 +113,7 @@ static struct text line_of(struct text source, uint32_t line)
     return text_slice(source.data, length);
 }
 
-/* For editors: where the word ends that `diag` points at, and what is suggested in its place. */
+/* Records the end of the word that `diag` points at and its suggested replacement, for use by editors. */
 static void mark_word(struct diag *diag, struct text source)
 {
     struct text line = line_of(source, diag->line), hint = text_of(diag->hint), before = TEXT(SUGGESTION_BEGIN);
@@ -155,12 +158,12 @@ const char *front_format(struct front *front, const char *format, ...)
     return arena_strndup(&front->arena, text_builder_cstr(&built), built.length);
 }
 
-/* ---- for people: position, message, the line they mean and a caret under it ---------------------------------------------- */
+/* ---- Rendering diagnostics with a source excerpt ---- */
 
-#define EXCERPT_COLUMNS_MAX 100u         /* of a line; a longer one is shown around the caret */
-#define EXCERPT_BEFORE_MAX 60u           /* of these, in front of the caret */
+#define EXCERPT_COLUMNS_MAX 100u /* Longer lines are truncated around the caret. */
+#define EXCERPT_BEFORE_MAX 60u /* Maximum number of columns before the caret in a truncated line. */
 
-/* Characters that take two columns of a terminal, or none: the blocks that occur in strings and comments (Unicode 15, EastAsianWidth). */
+/* Common ranges of double-width and zero-width characters, from the Unicode 15 EastAsianWidth data. */
 static const struct {
     uint32_t first, last;
     uint8_t width;
@@ -181,11 +184,11 @@ static uint32_t width_of(uint32_t c)
     return 1;
 }
 
-/* One column of the source: a code point, or a byte that is none. */
+/* One source column: a code point or an invalid byte. */
 struct glyph {
-    struct text text;         /* what is shown */
+    struct text text; /* The text to display. */
     uint32_t width;
-    uint32_t length;          /* bytes of the source */
+    uint32_t length; /* Length in the source, in bytes. */
 };
 
 static struct glyph glyph_at(struct text line, size_t at)
@@ -194,13 +197,15 @@ static struct glyph glyph_at(struct text line, size_t at)
     unsigned char first = (unsigned char)line.data[at];
     char escaped[TEXT_ESCAPED_BYTES];
     bool is_control = length == 0 || first == 0x7f || (first < ' ' && first != '\t') || text_escape_control(text_slice(line.data + at, length), escaped) > 0;
-    if (is_control) return (struct glyph){ TEXT("\xef\xbf\xbd"), 1, length == 0 ? 1 : length };       /* nothing that steers a terminal */
+    /* Print U+FFFD instead, so that the source cannot send control sequences to the terminal. */
+    if (is_control) return (struct glyph){ TEXT("\xef\xbf\xbd"), 1, length == 0 ? 1 : length };
     uint32_t point;
     (void)utf8_decode(line.data + at, &point);
     return (struct glyph){ text_slice(line.data + at, length), width_of(point), length };
 }
 
-/* Where to begin so that the caret stands at most EXCERPT_BEFORE_MAX columns behind it; 0 if all of the line fits. */
+/* Returns the first column to display, at most EXCERPT_BEFORE_MAX columns before the caret. Returns 1 if the whole line
+ * fits. */
 static uint32_t first_shown(struct text line, uint32_t column)
 {
     uint32_t count = 0;
@@ -208,10 +213,11 @@ static uint32_t first_shown(struct text line, uint32_t column)
     return count <= EXCERPT_COLUMNS_MAX || column <= EXCERPT_BEFORE_MAX ? 1 : column - EXCERPT_BEFORE_MAX;
 }
 
-/* Tabs stay tabs, everything else before the column becomes as many blanks as it is wide: so the caret stands right in any terminal. */
+/* Appends the source line with a caret below `column`. The padding preserves tabs and character widths, so the caret
+ * lines up in any terminal. */
 static void append_excerpt(struct text_builder *out, struct text line, uint32_t column)
 {
-    static const char cut[] = "\xe2\x80\xa6";              /* an ellipsis */
+    static const char cut[] = "\xe2\x80\xa6";
     OWNED(text_builder) blanks = { 0 };
     uint32_t first = first_shown(line, column), at = 1;
     size_t i = 0;
@@ -238,11 +244,12 @@ void vpl_diag_text(struct text_builder *out, const struct vpl_file *files, const
         text_append_char(out, '\n');
         append_excerpt(out, line_of(files[d->file].source, d->line), d->column);
     }
-    if (list->dropped > 0) text_append_format(out, "%s: %u more\n", files[0].name, list->dropped);
+    if (list->dropped > 0) text_append_format(out, "%s: %u more not shown\n", files[0].name, list->dropped);
 }
 
-/* ---- what was probably meant ---------------------------------------------------------------------------------------- */
-#define WORK_MAX 4000000u     /* in one compilation; only sources full of mistakes come near it, and 20 of those are shown */
+/* ---- Suggestions ---- */
+/* Work budget for suggestions in one compilation. Only a source with far more errors than can be shown reaches it. */
+#define WORK_MAX 4000000u
 
 static const struct {
     enum habit where;

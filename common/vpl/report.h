@@ -1,4 +1,4 @@
-/* Reporting a diagnostic from any pass of the front end: code, position, hint, message. */
+/* The compilation context (struct front) and the diagnostic reporting that all compiler passes share. */
 #pragma once
 
 #include "common/base/arena.h"
@@ -8,27 +8,27 @@
 #include "common/base/text.h"
 #include "common/vpl/program.h"
 
-struct position {             /* line and column from 1; the column in code points */
+struct position { /* A source position. Lines and columns start at 1, and columns count code points. */
     uint32_t line;
     uint32_t column;
-    uint32_t origin;          /* index into front.origins + 1; 0: the text stands in the program as it is */
+    uint32_t origin; /* 1 + an index into front.origins, or 0 if the text does not come from a loop or import. */
 };
 
-struct origin {               /* of text that was put in the place of other text: a copy of a loop's body, or an imported file */
-    uint32_t outer;           /* as position.origin: where the loop or `import` stands */
-    uint32_t file;            /* in which it is written, as vpl_files numbers them */
-    uint32_t loops, imports;  /* how deep in them it is */
-    struct text name;         /* of the loop's variable, or of the file */
+struct origin { /* The origin of expanded text: one iteration of a declaration loop, or an imported file. */
+    uint32_t outer; /* Origin of the enclosing loop or `import`, encoded like position.origin. */
+    uint32_t file; /* Number of the file that contains the text, as assigned by vpl_files. */
+    uint32_t loops, imports; /* Nesting depth of loops and of imports. */
+    struct text name; /* Name of the loop variable or the imported file. */
     uint64_t value;
     bool is_file;
 };
 
-struct seam {                 /* from this byte of the source on, positions count on from `at` */
+struct seam { /* A source map entry. Byte `from` of the expanded source was written at position `at`. */
     uint32_t from;
     struct position at;
 };
 
-/* Arrays in the front's arena that grow by PUSH: no capacity is kept, it follows from the count. */
+/* A growable array in front.arena. Append with PUSH. The capacity is derived from the count. */
 #define LIST_OF(type) \
     struct { \
         type *items; \
@@ -42,61 +42,65 @@ enum code {
     CODE_COUNT
 };
 
-struct finding {              /* a diagnostic that may be shown */
+struct finding { /* A diagnostic that is buffered until report_finish(). */
     enum code code;
     struct position at;
     const char *message;
     const char *hint;
 };
 
-/* What every pass needs; lives for one vpl_compile. */
+/* The state that all passes of the compiler front end share during one vpl_compile() call. */
 struct front {
-    struct arena arena;       /* tokens' texts, syntax tree, tables: freed at the end */
-    struct text source;       /* once expand_source has run, with declaration loops written out and imported files in their places */
-    LIST_OF(struct seam) seams;               /* ascending; empty: the source is as it was written */
+    struct arena arena; /* Holds the tokens, the AST and temporary tables. Freed after compilation. */
+    struct text source; /* The program text. expand_source() replaces it with the expanded text. */
+    LIST_OF(struct seam) seams; /* Sorted by offset. Empty if nothing was expanded. */
     LIST_OF(struct origin) origins;
-    LIST_OF(uint32_t) imported;               /* numbers of files: each is taken once */
+    LIST_OF(uint32_t) imported; /* Numbers of the files imported so far. Each file is imported once. */
     const struct vpl_options *options;
-    struct finding findings[LIMIT_VPL_DIAGNOSTICS_MAX];       /* by position; the first errors, then the first warnings, the others are only counted */
+    /* Sorted by position. When the array is full, errors take priority over warnings, and earlier positions over later
+     * ones. */
+    struct finding findings[LIMIT_VPL_DIAGNOSTICS_MAX];
     uint32_t findings_count;
-    uint32_t errors;          /* all of them */
+    uint32_t errors; /* Total number of errors, including those dropped from `findings`. */
     uint32_t dropped;
-    uint32_t suggest_work;    /* see report.c */
+    uint32_t suggest_work; /* Work spent on name suggestions, limited by WORK_MAX in report.c. */
 };
 
-/* hint NULL: the usual one of diagnostics.def; kept until report_finish. Reporting any number of mistakes takes linear time. A mistake in
- * several copies of a loop's body is one: the first is reported. */
+/* Reports a diagnostic. A NULL `hint` selects the default from diagnostics.def. The hint must stay valid until
+ * report_finish(). A diagnostic that recurs in several iterations of a declaration loop is reported once. The total
+ * time is linear in the number of calls. */
 void report(struct front *front, enum code code, struct position at, const char *hint, const char *format, ...) PRINTF_LIKE(5, 6);
 
 uint32_t front_file(const struct front *front, struct position at);
-/* "line 3", for a message at `from`; where that is another file "line 3 of lib.vpl". */
+/* Describes `at` for a diagnostic located at `from`. Returns "line 3", or "line 3 of lib.vpl" if the files differ. */
 const char *front_line(struct front *front, struct position at, struct position from);
 
-/* Moves what was found into `why`, by position. `written`: the source before expand_source. */
+/* Adds the buffered diagnostics to `why` in position order. `written` is the source before expansion. */
 void report_finish(struct front *front, struct text written, struct diag_list *why);
 
 #define PUSH(front, list, value) \
     ((list)->items = front_grow((front), (list)->items, (list)->count, sizeof *(list)->items), (list)->items[(list)->count++] = (value))
 void *front_grow(struct front *front, void *items, uint32_t count, size_t size_bytes);
-/* A formatted text in the front's arena, NUL-terminated. */
+/* Returns a formatted, NUL-terminated string allocated in front->arena. */
 const char *front_format(struct front *front, const char *format, ...) PRINTF_LIKE(2, 3);
 
-/* ---- what was probably meant: the word of another system, or the nearest name ----------------------------------------- */
+/* ---- "Did you mean" suggestions ---- */
 
-/* When one compilation has compared too much already, nothing is near any more. */
+/* A search for the most similar name. It finds nothing once the compilation has used up its work budget for
+ * suggestions. */
 struct suggest {
     struct front *front;
     struct nearest nearest;
     bool is_spent;
 };
 
-enum habit { HABIT_OPERATOR, HABIT_AGGREGATE, HABIT_FUNCTION, HABIT_PARAMETER, HABIT_WORD };
+enum habit { FOREIGN_OPERATOR, FOREIGN_AGGREGATE, FOREIGN_FUNCTION, FOREIGN_PARAMETER, FOREIGN_WORD };
 
-/* How the word of another system is said here; NULL: it is none. */
+/* Returns a hint with the VPL equivalent of a name from another language, or NULL. */
 const char *suggest_habit(enum habit where, struct text word);
 
 struct suggest suggest_start(struct front *front, struct text wanted);
 void suggest_offer(struct suggest *suggest, struct text candidate);
 #define SUGGESTION_BEGIN "did you mean `"
-/* "did you mean `X`?", or `otherwise` if nothing is near. */
+/* Returns "did you mean `X`?", or `otherwise` if no candidate is similar enough. */
 const char *suggest_hint(struct front *front, const struct suggest *suggest, const char *otherwise);

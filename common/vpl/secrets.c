@@ -1,28 +1,30 @@
+/* Masks connector secrets. This works on tokens, so it also handles programs that do not compile. */
 #include "common/vpl/secrets.h"
 
 #include "common/base/connector_params.h"
 #include "common/base/map.h"
 #include "common/vpl/lexer.h"
 
-#define GLOBALS_DEPTH_MAX 8u  /* as the checker follows constants */
-#define NESTED_CONNECTORS_MAX 2u         /* commented out inside a declaration; the limit keeps the scan linear */
+#define GLOBALS_DEPTH_MAX 8u /* Must match the depth to which check_constant() follows globals. */
+#define NESTED_CONNECTORS_MAX 2u         /* Limits commented-out connectors inside a declaration, to keep the scan linear. */
 
-struct param {                /* of a connector */
+struct param { /* A connector parameter. */
     struct text type, name;
     bool is_secret;           /* the whole value is masked */
 };
 
-struct declaration {          /* of a connector, in the source */
+struct declaration { /* The byte range of a connector declaration. */
     uint32_t from, to;
-    bool is_literal;          /* neither a global nor a loop has a say in it */
+    bool is_literal; /* True if the declaration does not depend on a global or a loop. */
 };
 
 struct scan {
     struct front front;
-    struct text source;       /* of the front, with or without comments */
+    struct text source; /* The original text, including comment markers. */
     struct tokens tokens;
-    struct text *shown;       /* for each token: what stands for its string; empty: nothing else */
-    struct map named;         /* globals that are values of parameters -> struct param, a secret one if there is any */
+    struct text *shown; /* The masked value of each string token. Empty if the token needs no masking. */
+    /* Maps each global used as a parameter value to its struct param. Secret parameters take priority. */
+    struct map named;
     LIST_OF(struct declaration) declarations;
     bool has_new_names;       /* `named` changed since the last pass over the globals began */
     bool lacks_secrets;
@@ -33,7 +35,8 @@ static bool is_kind(const struct scan *scan, uint32_t at, enum token_kind kind)
     return at < scan->tokens.count && scan->tokens.items[at].kind == kind;
 }
 
-/* A name that begins at token `at`, as written: in the body of a declaration loop it may have holes, `pw{i}`. *end: the token behind it. */
+/* Returns the source text of the name at token `at`, including loop placeholders as in `pw{i}`. Sets *end to the index
+ * of the next token. */
 static struct text name_at(const struct scan *scan, uint32_t at, uint32_t *end)
 {
     const struct token *first = &scan->tokens.items[at], *next = first + 1;
@@ -44,7 +47,7 @@ static struct text name_at(const struct scan *scan, uint32_t at, uint32_t *end)
     return text_slice(scan->source.data + first->from, next[-1].to - first->from);
 }
 
-/* ---- hiding --------------------------------------------------------------------------------------------------------- */
+/* ---- Masking ---- */
 
 static struct text shown_value(struct scan *scan, const struct param *param, struct text value)
 {
@@ -53,7 +56,8 @@ static struct text shown_value(struct scan *scan, const struct param *param, str
     return arena_text(&scan->front.arena, text_builder_view(&shown));
 }
 
-/* The token is a value of the parameter: a string, or the name of a global that has it. Others hide nothing. */
+/* Handles token `at` as a value of `param`. A string is masked if necessary. A name is recorded so that its global can
+ * be masked later. */
 static void hide(struct scan *scan, uint32_t at, struct param *param)
 {
     struct text value = scan->tokens.items[at].text;
@@ -77,7 +81,7 @@ static bool begins_global(const struct scan *scan, uint32_t at)
     return text_is(word, "let") || text_is(word, "const") || text_is(word, "var");
 }
 
-/* `let NAME [: type] = value`, wherever it stands; `at` is `let`. */
+/* Masks the value of a `let NAME [: type] = value` at token `at` if a connector parameter refers to NAME. */
 static void hide_global(struct scan *scan, uint32_t at)
 {
     if (!begins_global(scan, at)) return;
@@ -114,7 +118,7 @@ static uint32_t connector_kind_at(const struct scan *scan, uint32_t at)
     return is_kind(scan, at + 2, TOKEN_PAREN_OPEN) ? at + 1 : 0;
 }
 
-/* `connector X = kind(name: value, ...)`, `at` is `connector`. */
+/* Masks the parameters of a `connector X = kind(name: value, ...)` at token `at`. */
 static void hide_connector(struct scan *scan, uint32_t at)
 {
     const struct token *tokens = scan->tokens.items;
@@ -144,7 +148,8 @@ static void hide_connector(struct scan *scan, uint32_t at)
 
 /* ---- reading -------------------------------------------------------------------------------------------------------- */
 
-/* Blanks for its marks, and for quotes that nothing closes on their line: the program behind it keeps its strings. */
+/* Turns a comment into code by replacing its markers with spaces. Unmatched quotes are also replaced, so that they do
+ * not affect the strings after the comment. */
 static void open_comment(char *at, const char *end)
 {
     char *open = NULL;
@@ -160,7 +165,7 @@ static void open_comment(char *at, const char *end)
     }
 }
 
-/* Between two tokens. */
+/* Uncomments all comments in the gap between two tokens. */
 static void open_comments(char *at, char *end)
 {
     while (at < end) {
@@ -176,7 +181,7 @@ static void open_comments(char *at, char *end)
     }
 }
 
-/* The tokens of the text with its comments as if they were none; all stands where it stood. */
+/* Tokenizes the source again with its comments treated as code. Byte offsets do not change. */
 static void read_comments(struct scan *scan)
 {
     char *opened = arena_strndup(&scan->front.arena, scan->source.data, scan->source.length);
@@ -201,7 +206,7 @@ static bool contains(struct text source, const char *part)
     return source.length > 0 && memmem(source.data, source.length, part, strlen(part)) != NULL;
 }
 
-/* Without a connector there is nothing to hide. */
+/* Finds the secrets in `source`. A program without connectors is not tokenized. */
 static void scan_read(struct scan *scan, struct text source, bool with_comments)
 {
     static const struct vpl_options options = { .mode = VPL_CHECK };
@@ -246,7 +251,7 @@ static void append_shown(struct text_builder *out, struct text source, bool with
     text_append(out, text_slice(source.data + copied, source.length - copied));
 }
 
-/* First without the comments: whatever stands in those, the passwords in use are hidden. */
+/* The first pass ignores comments, so that no comment can prevent an active secret from being masked. */
 void vpl_append_shown(struct text_builder *out, struct text source)
 {
     OWNED(text_builder) program = { 0 };
@@ -271,7 +276,8 @@ void vpl_append_restored(struct text_builder *out, struct text source, struct te
     scan_read(&scan, source, false);
     scan_read(&before, stored, false);
     scan_read(&before_shown, text_builder_view(&shown), false);
-    /* As many, one for one, if the stored program is whole; else none is given back. */
+    /* The stored and masked declarations correspond one to one in a well-formed program. If their counts differ,
+     * restore nothing. */
     uint32_t count = before.declarations.count == before_shown.declarations.count ? before.declarations.count : 0;
     for (uint32_t i = 0; i < scan.declarations.count; i++) {
         const struct declaration *declaration = &scan.declarations.items[i];

@@ -1,15 +1,22 @@
-/* Programs as they may be shown: passwords of connectors are "***", as in the connectors of the cluster (common/base/connector_params.h), also in
- * the globals that such a parameter names and in connectors that are commented out. */
+/* Masks and restores connector secrets in VPL source text.
+ *
+ * Secrets are replaced by "***" under the same rules as for cluster connectors (common/base/connector_params.h).
+ * Masking also covers globals that supply a secret and connectors that are commented out. The functions are
+ * thread-safe. */
 #pragma once
 
 #include "common/base/text.h"
 
+/* Appends `source` with its secrets masked. */
 void vpl_append_shown(struct text_builder *out, struct text source);
-/* Somebody read a program, changed it perhaps, and sends it back: appends `source` with the passwords of `stored`, in each connector that is declared
- * word for word as it was shown, and by itself alone. Any other "***" stays, and the compiler refuses it where it would be a password (E034): who may write
- * programs may use the connectors, not read their passwords. */
+/* Appends `source`, a masked program that a client has sent back, with its secrets restored from `stored`.
+ *
+ * If the program was edited, a secret is restored only in a connector declaration that is unchanged and does not depend
+ * on globals or loops. Any other masked secret stays masked, and the compiler rejects it (E034). This lets users edit a
+ * program without being able to extract its secrets. */
 void vpl_append_restored(struct text_builder *out, struct text source, struct text stored);
-/* The same with "xxx" for each password: for a program that is only compiled. Its diagnostics stand where they do in `source`, and tell no length. */
+/* Like vpl_append_restored(), but inserts "xxx" for each secret, for a program that will only be compiled. Diagnostic
+ * positions then match `source` and do not reveal the length of a secret. */
 void vpl_append_stood_in(struct text_builder *out, struct text source, struct text stored);
-/* Is there a parameter that is "***"? */
+/* True if any connector parameter is masked. */
 bool vpl_lacks_secrets(struct text source);

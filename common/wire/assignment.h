@@ -1,7 +1,7 @@
-/* All that a worker is told to run.
+/* The set of pipelines that a coordinator assigns to a worker.
  *
- * Every struct of common/wire only borrows. When read, it borrows from the arena given to the reader (never from the JSON, which
- * may be freed at once); when written, from whoever filled it. Optional texts are NULL when missing. */
+ * Structs in common/wire own no memory. After decoding, they point into the arena passed to the reader, so the JSON can
+ * be freed immediately. For encoding, they point to the caller's data. Missing optional strings are NULL. */
 #pragma once
 
 #include <stdbool.h>
@@ -11,16 +11,19 @@
 #include "common/base/run_assignment.h"
 #include "common/json/value.h"
 
-struct wire_desired {                    /* the full set of one worker, or a part of it */
+struct wire_desired { /* All assignments of one worker, or one part of them if they need several messages. */
     uint64_t index;
-    bool has_more;                       /* further parts of the same index follow; act upon the last */
+    bool has_more; /* More parts with the same index follow. The worker applies the set after the last part. */
     const struct run_assignment *assignments;
     uint32_t assignments_count;
-    const char *const *undeployed;       /* pipelines the worker said it has and nobody runs any more: their broker sessions may end */
-    uint32_t undeployed_count;           /* at most WIRE_UNDEPLOYED_MAX */
+    /* Pipelines that the worker reported but that are no longer deployed. Their broker sessions may be deleted. */
+    const char *const *undeployed;
+    uint32_t undeployed_count; /* At most WIRE_UNDEPLOYED_MAX. */
 };
-#define WIRE_UNDEPLOYED_MAX 1000u        /* of a message; the sessions of more end by their expiry */
+/* Limit per message. The broker sessions of any further pipelines are left to expire. */
+#define WIRE_UNDEPLOYED_MAX 1000u
 
-/* Readers: 0; ERR_NOT_FOUND (required field missing), ERR_TYPE, ERR_TOO_BIG (outside its bounds), ERR_INVALID (content). *why then
- * gets a sentence that names the field: "assignment.epoch must be an integer from 1 to 9007199254740991". Unknown fields are
- * ignored, null is "missing". Writers append one JSON object. */
+/* The read functions in common/wire return 0, ERR_NOT_FOUND (missing required field), ERR_TYPE, ERR_TOO_BIG (out of
+ * range) or ERR_INVALID (invalid content). On error, they append a message that names the field to *why, such as
+ * "assignment.epoch must be an integer from 1 to 9007199254740991". They ignore unknown fields and treat null as
+ * missing. The write functions append one JSON object. */

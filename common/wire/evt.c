@@ -1,5 +1,5 @@
-/* A line is made JSON by quoting the names and closing the parenthesis; the validator of common/json then judges the result, so
- * there is one grammar of values and no recursion here. */
+/* Parser for .evt lines. Each payload is converted to JSON by quoting the field names and adding braces, and is then
+ * checked with json_validate. This avoids a second, recursive parser for values. */
 #include "common/wire/evt.h"
 
 #include <ctype.h>
@@ -37,7 +37,7 @@ static struct text cut_word(struct text *source)
     return word;
 }
 
-/* Up to the next blank. */
+/* Consumes and returns the input up to the next whitespace. */
 static struct text cut_token(struct text *source)
 {
     size_t length = 0;
@@ -47,7 +47,7 @@ static struct text cut_token(struct text *source)
     return token;
 }
 
-/* "5s", "100ms", "1.5m", "2h", "1d", "250" (ms). */
+/* Parses a duration such as "100ms", "5s", "1.5m", "2h" or "1d". The default unit is milliseconds. */
 static int parse_duration(struct text source, uint64_t *out_ms)
 {
     static const struct { const char *unit; double ms; } units[] = { { "ms", 1 }, { "s", 1e3 }, { "m", 6e4 }, { "h", 3.6e6 }, { "d", 8.64e7 },
@@ -63,11 +63,11 @@ static int parse_duration(struct text source, uint64_t *out_ms)
     return ERR_PARSE;
 }
 
-/* ---- the payload ---- */
+/* ---- Converting a payload to JSON ---- */
 struct quoting {
     struct text rest;
     struct text_builder *out;
-    bool is_positional;                  /* values get the keys field_0, field_1, .. */
+    bool is_positional; /* Generate the keys field_0, field_1 and so on. */
     unsigned position;
     int depth;
 };
@@ -85,7 +85,8 @@ static void copy_string(struct quoting *q)
     copy(q, length + 1 < q->rest.length ? length + 1 : q->rest.length);
 }
 
-/* Looks over blanks only, never at the end of the line: that would cost its length for each word. */
+/* True if the next non-whitespace character is a colon. text_trim is avoided because it would rescan the end of the
+ * line for every word. */
 static bool is_in_front_of_colon(struct text rest)
 {
     size_t at = 0;
@@ -151,17 +152,17 @@ static int read_payload(const struct evt_reader *reader, struct arena *arena, st
     out->type = cut_word(&line);
     line = text_trim(line);
     bool is_positional = text_starts_with(line, "(");
-    if (!is_positional && !text_starts_with(line, "{")) return fail(reader, why, "expected '{' or '(' behind the event type");
+    if (!is_positional && !text_starts_with(line, "{")) return fail(reader, why, "expected '{' or '(' after the event type");
     if (line.length < 2 || !text_ends_with(line, is_positional ? ")" : "}"))
         return fail(reader, why, is_positional ? "expected ')' at the end" : "expected '}' at the end");
     return read_fields(reader, arena, text_slice(line.data + 1, line.length - 2), is_positional, &out->fields, why);
 }
 
-/* ---- lines ---- */
+/* ---- Parsing lines ---- */
 static int read_batch(struct evt_reader *reader, struct text line, struct evt_error *why)
 {
     struct text duration = text_trim(skip(line, strlen("BATCH")));
-    if (parse_duration(duration, &reader->batch_ms) != 0) return fail(reader, why, "expected BATCH and milliseconds");
+    if (parse_duration(duration, &reader->batch_ms) != 0) return fail(reader, why, "expected a time in milliseconds after BATCH");
     reader->has_batch = true;
     return 0;
 }
@@ -177,7 +178,7 @@ static int read_event(struct evt_reader *reader, struct arena *arena, struct tex
     if (text_starts_with(line, ">")) {
         struct text token = cut_token(&line);
         event.topic = skip(token, 1);
-        if (event.topic.length == 0) return fail(reader, why, "expected a topic behind '>'");
+        if (event.topic.length == 0) return fail(reader, why, "expected a topic after '>'");
     }
     int rc = read_payload(reader, arena, line, &event, why);
     if (rc != 0 && reader->takes_raw) {
@@ -212,7 +213,7 @@ int evt_next(struct evt_reader *reader, struct arena *arena, struct evt_event *o
         reader->rest = end == NULL ? text_slice(NULL, 0) : text_slice(end + 1, reader->rest.length - line.length - 1);
         reader->line++;
         if (!is_object(line)) line = text_trim(line);
-        if (is_object(line)) {                              /* as most lines are */
+        if (is_object(line)) { /* Fast path: most lines are plain JSON objects. */
             *out = (struct evt_event){ .line = reader->line, .has_time = reader->has_batch, .time_ms = reader->batch_ms, .fields = line };
             return 0;
         }

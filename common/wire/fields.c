@@ -1,3 +1,4 @@
+/* Reads and writes structs as JSON objects, driven by the field tables described in fields.h. */
 #include "common/wire/fields.h"
 
 #include <inttypes.h>
@@ -8,7 +9,7 @@ static void *member(const void *base, size_t at)
     return (char *)(uintptr_t)base + at;
 }
 
-/* ---- reading ---------------------------------------------------------------------------------------------------------- */
+/* ---- Reading ---- */
 void wire_fail(const struct wire_reader *r, int rc, const char *key, const char *problem, ...)
 {
     if (*r->rc != 0) return;
@@ -25,14 +26,14 @@ static const char *read_text(const struct wire_reader *r, const struct wire_fiel
 {
     struct text text;
     if (json_as_text(value, &text) != 0) {
-        wire_fail(r, ERR_TYPE, field->key, "must be text");
+        wire_fail(r, ERR_TYPE, field->key, "must be a string");
         return "";
     }
     if (field->kind == WIRE_CUT && text.length > WIRE_ERROR_BYTES_MAX) text.length = WIRE_ERROR_BYTES_MAX;
     while (field->kind == WIRE_CUT && text.length > 0 && !text_is_utf8(text)) text.length--;
     if (field->kind == WIRE_NAME && !text_is_name(text, LIMIT_NAME_BYTES_MAX))
-        wire_fail(r, ERR_INVALID, field->key, "must be a name: a letter or digit, then letters, digits, '_', '.' or '-', at most %u", LIMIT_NAME_BYTES_MAX);
-    else if (field->kind == WIRE_TEXT && text.length > bytes_max) wire_fail(r, ERR_TOO_BIG, field->key, "has more than %zu bytes", bytes_max);
+        wire_fail(r, ERR_INVALID, field->key, "must start with a letter or digit, contain only letters, digits, '_', '.' or '-', and have at most %u characters", LIMIT_NAME_BYTES_MAX);
+    else if (field->kind == WIRE_TEXT && text.length > bytes_max) wire_fail(r, ERR_TOO_BIG, field->key, "is longer than %zu bytes", bytes_max);
     else if (text.length < field->min) wire_fail(r, ERR_INVALID, field->key, "must not be empty");
     return arena_strndup(r->arena, text.data, text.length);
 }
@@ -68,7 +69,7 @@ static struct wire_reader enter(const struct wire_reader *r, const struct json *
     return inner;
 }
 
-/* Members of an object as pairs. */
+/* Reads one field of a labels or params object as a name/value pair. */
 static void read_pair(const struct wire_reader *r, const struct wire_field *field, const struct json *value, struct named_text *out)
 {
     const struct wire_field text = { .key = json_key(value) };
@@ -160,7 +161,7 @@ int wire_read(void *out, const struct wire_fields *fields, struct arena *arena, 
     struct wire_reader r = { .arena = arena, .why = why, .rc = &rc, .object = object };
     void *read = arena_zalloc(arena, fields->size_bytes);
     if (!json_is(object, JSON_OBJECT)) {
-        if (why != NULL) text_append_cstr(why, "a JSON object is expected");
+        if (why != NULL) text_append_cstr(why, "expected a JSON object");
         return ERR_TYPE;
     }
     read_members(&r, fields, read);
@@ -168,7 +169,7 @@ int wire_read(void *out, const struct wire_fields *fields, struct arena *arena, 
     return rc;
 }
 
-/* ---- writing ---------------------------------------------------------------------------------------------------------- */
+/* ---- Writing ---- */
 static bool is_something(const struct wire_field *field, const void *base)
 {
     const void *value = member(base, field->at);

@@ -1,4 +1,5 @@
-/* A worker's pulse: counters, connector health and the newest desired index it acted upon. */
+/* Worker heartbeat: counters, connector health and the index of the last assignment set that the worker applied. See
+ * assignment.h for ownership and error codes. */
 #pragma once
 
 #include "common/wire/assignment.h"
@@ -7,25 +8,27 @@ struct wire_connector_health {
     const char *connector_name;
     const char *connector_type;
     bool is_connected;
-    const char *last_error;              /* optional */
-    const char *outputs_lack;            /* optional: what the broker does not have, and outputs went without */
+    const char *last_error; /* May be NULL. */
+    /* Describes the features that outputs were published without because the broker does not support them. May be
+     * NULL. */
+    const char *outputs_lack;
     uint64_t messages_received;
     uint64_t seconds_since_last_message;
 };
 
 struct wire_pipeline_metrics {
     const char *pipeline_name;
-    const char *group;                   /* optional */
+    const char *group; /* May be NULL. */
     uint64_t events_in;
     uint64_t events_out;
-    uint64_t events_filtered;            /* this and the next seven: 0 is not written */
+    uint64_t events_filtered; /* The counters from here to sessions_lost are omitted from the JSON when 0. */
     uint64_t errors;
-    uint64_t rejected;                   /* could not be decoded */
-    uint64_t missing;                    /* numbers that sources with a `sequence` left out */
-    uint64_t unaccounted;                /* inputs without a known fate; must be 0 */
-    uint64_t repeated;                   /* inputs that may have been there before */
-    uint64_t lost;                       /* dropped inputs; outputs that no sink took and no dead letter has */
-    uint64_t sessions_lost;              /* as in run_report */
+    uint64_t rejected; /* Inputs that could not be decoded. */
+    uint64_t missing; /* Sequence numbers skipped by sources that have the `sequence` option. */
+    uint64_t unaccounted; /* Inputs without a recorded outcome. Must be 0. */
+    uint64_t repeated; /* Inputs that may be duplicates. */
+    uint64_t lost; /* Dropped inputs, plus outputs that reached neither a sink nor the dead letter topic. */
+    uint64_t sessions_lost; /* See sessions_lost in struct run_report. */
     const struct wire_connector_health *health;
     uint32_t health_count;
 };
@@ -36,30 +39,33 @@ struct wire_heartbeat {
     const struct wire_pipeline_metrics *pipelines;
     uint32_t pipelines_count;
     bool has_desired_index;
-    uint64_t desired_index;              /* last acted upon */
-    uint64_t memory_used_bytes;          /* against the limit that is nearest; without one, what is resident, and 0 */
+    uint64_t desired_index; /* Index of the last assignment set that the worker applied. */
+    /* Usage counted against the memory limit that is closest to being reached. Without a limit, this is the resident
+     * size and memory_limit_bytes is 0. */
+    uint64_t memory_used_bytes;
     uint64_t memory_limit_bytes;
-    /* REST only */
-    uint64_t incarnation;                /* 0: not told */
-    bool has_running;                    /* `running` was there: it stands for a Report of each of its entries */
+    /* The remaining fields are used only over REST. */
+    uint64_t incarnation; /* 0 if not provided. */
+    bool has_running; /* `running` is present. Each of its entries is handled like a Report message. */
     const struct run_report *running;
     uint32_t running_count;
 };
 
-/* Cuts a heartbeat into messages: *part gets the sums and, from number `from` on, as many pipelines as fit into LIMIT_TELEMETRY_BYTES.
- * Returns the number to go on with, pipelines_count at the end. Only the first part names desired_index. */
+/* Splits a heartbeat into several messages. Fills *part with the totals and about LIMIT_TELEMETRY_BYTES of pipeline
+ * metrics, starting at index `from`. Returns the start index of the next part, or pipelines_count after the last part.
+ * Only the first part includes desired_index. */
 uint32_t wire_heartbeat_part(const struct wire_heartbeat *whole, uint32_t from, struct wire_heartbeat *part);
 
-/* A worker that ends like this ran out of memory, as far as anybody can see from outside. */
+/* A worker that dies while using at least this share of its memory limit is assumed to have run out of memory. */
 #define WIRE_MEMORY_SHORT_PERCENT 80u
 static inline bool wire_memory_is_short(uint64_t used_bytes, uint64_t limit_bytes)
 {
     return limit_bytes > 0 && used_bytes / WIRE_MEMORY_SHORT_PERCENT >= limit_bytes / 100u;
 }
 
-struct wire_heartbeat_answer {           /* of POST heartbeat */
+struct wire_heartbeat_answer { /* Response to a REST heartbeat. */
     uint64_t desired_index;
-    bool has_desired;                    /* newer than what the worker named */
+    bool has_desired; /* Set if the assignments are newer than the index that the worker sent. */
     struct wire_desired desired;
 };
 

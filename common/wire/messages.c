@@ -1,4 +1,4 @@
-/* How each struct of the control protocol stands in JSON. The order is that of writing. */
+/* JSON field tables for the structs of the control protocol. Fields are written in table order. */
 #include "common/wire/fields.h"
 
 #include "common/base/url.h"
@@ -7,7 +7,7 @@
 #define ENTRIES(type, member) .count = AT(type, member##_count), .at = AT(type, member)
 #define INSTANCE_NAME_BYTES_MAX (LIMIT_NAME_BYTES_MAX + sizeof "#63")
 
-/* ---- what instances are doing --------------------------------------------------------------------------------------------- */
+/* ---- Instance status reports ---- */
 static const struct wire_field report_rows[] = {
     { .key = "pipeline_id", WIRE_NAME, AT(run_report, pipeline_id), WIRE_NEEDED },
     { .key = "epoch", WIRE_U64, AT(run_report, epoch), WIRE_NEEDED, .min = 1 },
@@ -25,7 +25,7 @@ static const struct wire_field report_rows[] = {
 };
 const struct wire_fields wire_report_fields = WIRE_FIELDS(run_report, report_rows);
 
-/* ---- what they shall do ----------------------------------------------------------------------------------------------------- */
+/* ---- Assignments ---- */
 static const struct wire_field connector_rows[] = {
     { .key = "name", WIRE_TEXT, AT(connector_def, name), WIRE_NEEDED, .max = LIMIT_CONNECTOR_NAME_BYTES_MAX },
     { .key = "connector_type", WIRE_TEXT, AT(connector_def, type), WIRE_NEEDED },
@@ -74,7 +74,7 @@ static const struct wire_field dead_letter_rows[] = {
 };
 static const struct wire_fields dead_letter_fields = WIRE_FIELDS(run_dead_letter, dead_letter_rows);
 
-/* Whoever does not say how many there are says at least which one this is. */
+/* Checks that `replica` is less than `replicas`. If `replicas` is missing, it defaults to replica + 1. */
 static void check_replica(const struct wire_reader *r, void *object)
 {
     struct run_assignment *assignment = object;
@@ -116,7 +116,7 @@ static const struct wire_field desired_rows[] = {
 };
 const struct wire_fields wire_desired_fields = WIRE_FIELDS(wire_desired, desired_rows);
 
-/* ---- who a worker is -------------------------------------------------------------------------------------------------------- */
+/* ---- Worker registration ---- */
 static const struct wire_field capacity_rows[] = {
     { .key = "cpu_cores", WIRE_U32, AT(wire_capacity, cpu_cores), WIRE_NEEDED },
     { .key = "pipelines_running", WIRE_U32, AT(wire_capacity, pipelines_running), WIRE_NEEDED },
@@ -184,7 +184,7 @@ void wire_registered_write(struct json_writer *w, const char *worker_id, const s
     json_end_object(w);
 }
 
-/* ---- its pulse -------------------------------------------------------------------------------------------------------------- */
+/* ---- Heartbeats ---- */
 static const struct wire_field health_rows[] = {
     { .key = "connector_name", WIRE_TEXT, AT(wire_connector_health, connector_name), WIRE_NEEDED, .max = LIMIT_CONNECTOR_NAME_BYTES_MAX },
     { .key = "connector_type", WIRE_TEXT, AT(wire_connector_health, connector_type), WIRE_NEEDED },

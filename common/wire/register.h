@@ -1,4 +1,5 @@
-/* Who a worker is, and what it learns in return: Identify and IdentifyAck over WebSocket, register over REST. */
+/* Worker registration request and response. They are sent as Identify and IdentifyAck over WebSocket, or through the
+ * REST register endpoint. See assignment.h for ownership and error codes. */
 #pragma once
 
 #include "common/wire/assignment.h"
@@ -11,10 +12,10 @@ struct wire_capacity {
 
 struct wire_identity {
     const char *worker_id;
-    const char *api_key;                 /* "" if the handshake header had it */
-    const char *address;                 /* optional over WebSocket: URL of the worker's API */
-    const char *version;                 /* optional */
-    uint64_t incarnation;                /* wall clock ms at process start; 0: not told */
+    const char *api_key; /* Empty if the key was sent in a handshake header. */
+    const char *address; /* URL of the worker's API. Optional over WebSocket. */
+    const char *version; /* May be NULL. */
+    uint64_t incarnation; /* Wall-clock time of process start in milliseconds, or 0 if not provided. */
     bool has_capacity;
     struct wire_capacity capacity;
     bool has_labels;
@@ -22,22 +23,23 @@ struct wire_identity {
     uint32_t labels_count;
     const struct run_report *running;
     uint32_t running_count;
-    bool keeps_state;                    /* what pipelines remember is on its disk, and there when it comes back */
+    bool keeps_state; /* The worker stores pipeline state on disk, so the state survives a restart. */
 };
 
 struct wire_welcome {
-    uint64_t heartbeat_interval_ms;      /* at least 1 */
-    const char *const *coordinators;     /* URLs of all members */
+    uint64_t heartbeat_interval_ms; /* At least 1. */
+    const char *const *coordinators; /* URLs of all coordinators in the Raft cluster. */
     uint32_t coordinators_count;
-    uint64_t desired_index;              /* of the last change to this worker's set */
-    const char *cluster_id;              /* "": not known yet, the group has not elected its first leader */
+    uint64_t desired_index; /* Log index of the last change to this worker's assignments. */
+    const char *cluster_id; /* Empty until the Raft cluster has elected its first leader. */
 };
 
-/* worker_id, address, api_key and capacity are required. */
+/* Decodes a REST registration request. worker_id, address, api_key and capacity are required. */
 MUST_CHECK int wire_register_read(struct wire_identity *out, struct arena *arena, const struct json *object, struct text_builder *why);
-/* The members of IdentifyAck; of the 201 of register. heartbeat_interval_ms may be missing if heartbeat_interval_secs is there. */
+/* Decodes an IdentifyAck message or a REST registration response. heartbeat_interval_ms is optional if
+ * heartbeat_interval_secs is present. */
 MUST_CHECK int wire_welcome_read(struct wire_welcome *out, struct arena *arena, const struct json *object, struct text_builder *why);
-/* Body of POST register. */
+/* Writes the body of a REST registration request. */
 void wire_register_write(struct json_writer *w, const struct wire_identity *identity);
-/* Answer of POST register: {"worker_id":"w-7","status":"registered",…}. */
+/* Writes a REST registration response, such as {"worker_id":"w-7","status":"registered",...}. */
 void wire_registered_write(struct json_writer *w, const char *worker_id, const struct wire_welcome *welcome);

@@ -1,3 +1,4 @@
+/* Encodes and decodes the WebSocket messages between workers and coordinators. */
 #include "common/wire/ws_frame.h"
 
 #include "common/base/url.h"
@@ -22,7 +23,7 @@ static enum ws_frame_kind kind_of(struct text word)
     return WS_FRAME_UNKNOWN;
 }
 
-/* ---- contents ---- */
+/* ---- Message bodies ---- */
 static const struct wire_field bye_rows[] = {
     { .key = "code", WIRE_U32, offsetof(struct ws_bye, code), WIRE_NEEDED, .min = 1000, .max = 4999 },
     { .key = "message", WIRE_CUT, offsetof(struct ws_bye, message), WIRE_SHOWN },
@@ -45,7 +46,8 @@ static const struct wire_field revoke_rows[] = {
 static const struct wire_fields bye_fields = WIRE_FIELDS(ws_bye, bye_rows), error_fields = WIRE_FIELDS(ws_error, error_rows),
     assign_fields = WIRE_FIELDS(ws_assign, assign_rows), revoke_fields = WIRE_FIELDS(ws_revoke, revoke_rows), no_fields = { 0 };
 
-/* Of the union in struct ws_frame, whose members all begin where it does. */
+/* Returns the field table for a message type. All members of the union in struct ws_frame share one address, so callers
+ * can use any member as the base. */
 static const struct wire_fields *contents_of(enum ws_frame_kind kind)
 {
     switch (kind) {
@@ -98,8 +100,9 @@ void ws_frame_write(struct text_builder *out, const struct ws_frame *frame)
     json_end_object(&w);
 }
 
-/* ---- the full set in parts ---- */
-#define PART_BYTES_MAX (LIMIT_WS_MESSAGE_BYTES_MAX - 128u)        /* what stands around the assignments is shorter */
+/* ---- Splitting assignments across messages ---- */
+/* Reserves 128 bytes for the JSON around the assignments. */
+#define PART_BYTES_MAX (LIMIT_WS_MESSAGE_BYTES_MAX - 128u)
 #define UNDEPLOYED_BYTES_MAX (LIMIT_NAME_BYTES_MAX + sizeof "\"\",")
 
 static size_t assignment_bytes(const struct run_assignment *assignment)
@@ -110,7 +113,7 @@ static size_t assignment_bytes(const struct run_assignment *assignment)
     return measured.length + sizeof ",";
 }
 
-/* Assignments first .. end - 1. What nobody runs any more goes with the last part. */
+/* Sends the assignments in [first, end). Only the last part includes the list of undeployed pipelines. */
 static void send_part(const struct wire_desired *desired, const struct ws_desired_sink *sink, uint32_t first, uint32_t end, bool is_last)
 {
     OWNED(text_builder) message = { 0 };

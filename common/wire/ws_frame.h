@@ -1,4 +1,5 @@
-/* The messages between worker and coordinator over WebSocket: JSON objects tagged by `type` (api, section 5.2). */
+/* WebSocket messages between workers and coordinators. Each message is a JSON object with a `type` field. See
+ * assignment.h for ownership and error codes. */
 #pragma once
 
 #include "common/wire/heartbeat.h"
@@ -6,20 +7,20 @@
 
 #define WS_PATH "/api/v1/cluster/ws"
 
-/* Close codes (api, section 5.1). */
+/* WebSocket close codes. */
 enum ws_close {
     WS_CLOSE_GOING_AWAY = 1001,
     WS_CLOSE_NOT_TEXT = 1003,
-    WS_CLOSE_LOST = 1006,                /* never sent: the connection just ended */
-    WS_CLOSE_REFUSED = 1008,             /* bad key, or no Identify within WS_IDENTIFY_TIMEOUT_MS */
+    WS_CLOSE_LOST = 1006, /* The connection ended without a close frame. This code is never sent. */
+    WS_CLOSE_REFUSED = 1008, /* The API key is invalid, or no Identify arrived within WS_IDENTIFY_TIMEOUT_MS. */
     WS_CLOSE_TOO_BIG = 1009,
     WS_CLOSE_SUPERSEDED = 4001,
     WS_CLOSE_DELETED = 4002,
-    WS_CLOSE_MOVED = 4003,               /* by a worker: it lives on and goes to another coordinator */
+    WS_CLOSE_MOVED = 4003, /* Sent by a worker that keeps running and switches to another coordinator. */
 };
 #define WS_IDENTIFY_TIMEOUT_MS 5000u
 
-/* X(NAME, "type"). */
+/* All message types, as X(enum suffix, value of the `type` field). */
 #define WS_FRAMES(X) \
     X(IDENTIFY, "Identify") \
     X(IDENTIFY_ACK, "IdentifyAck") \
@@ -39,17 +40,17 @@ enum ws_frame_kind {
 #define X(name, word) WS_FRAME_##name,
     WS_FRAMES(X)
 #undef X
-    WS_FRAME_UNKNOWN                     /* of a newer version: to be ignored */
+    WS_FRAME_UNKNOWN /* A message type from a newer version. Receivers ignore it. */
 };
 
 struct ws_bye {
-    uint32_t code;                       /* the close code that follows */
+    uint32_t code; /* The code of the close frame that follows this message. */
     const char *message;
 };
 struct ws_error {
     const char *message;
     const char *code;
-    uint64_t incarnation;                /* of stale_incarnation; else 0 */
+    uint64_t incarnation; /* Set only for the stale_incarnation error, otherwise 0. */
 };
 struct ws_assign {
     uint64_t index;
@@ -58,8 +59,8 @@ struct ws_assign {
 struct ws_revoke {
     uint64_t index;
     const char *pipeline_id;
-    uint64_t epoch;                      /* stop instances of this epoch or lower */
-    bool is_undeployed;                  /* nobody runs it any more: its broker session may be ended too */
+    uint64_t epoch; /* The worker stops instances with this epoch or a lower one. */
+    bool is_undeployed; /* The pipeline is no longer deployed, so its broker session may be deleted too. */
 };
 
 struct ws_frame {
@@ -77,21 +78,23 @@ struct ws_frame {
     };
 };
 
-/* *out borrows from arena. Fails with *why a sentence that fits behind "Invalid message: ": what is wrong and where. The connection
- * is then kept (api, section 5.2). */
+/* Decodes one message. *out points into `arena`. On failure, appends the problem and its location to *why, worded to
+ * follow "Invalid message: ". An invalid message should not close the connection. */
 MUST_CHECK int ws_frame_read(struct ws_frame *out, struct arena *arena, struct text message, struct text_builder *why);
-/* Appends one message. Not for WS_FRAME_UNKNOWN. */
+/* Appends the encoded message to `out`. The type must not be WS_FRAME_UNKNOWN. */
 void ws_frame_write(struct text_builder *out, const struct ws_frame *frame);
 const char *ws_frame_kind_name(enum ws_frame_kind kind);
 
-/* Sends the full set in as many Desired messages of at most LIMIT_WS_MESSAGE_BYTES_MAX as needed (at least one), all but the last with
- * `more`. An assignment that is too large for a message of its own is left out and named to `left_out` (may be NULL). `send` borrows
- * the message for the call. */
+/* Callbacks for ws_desired_send. The message passed to `send` is valid only during the call. An assignment that is too
+ * large for any message is skipped and passed to `on_oversized`, which may be NULL. */
 struct ws_desired_sink {
     void *arg;
     void (*send)(void *arg, struct text message);
     void (*left_out)(void *arg, const struct run_assignment *assignment);
 };
+/* Sends all assignments in one or more Desired messages of at most LIMIT_WS_MESSAGE_BYTES_MAX each. Every message
+ * except the last has `more` set. */
 void ws_desired_send(const struct wire_desired *desired, const struct ws_desired_sink *sink);
-/* "ws://host:port/api/v1/cluster/ws" for "http://host:port" with or without "/" at its end; wss for https. False if neither. */
+/* Appends a coordinator's WebSocket URL to `out`. "http://host:port", with or without a trailing slash, becomes
+ * "ws://host:port/api/v1/cluster/ws", and https becomes wss. Returns false if the input is not an HTTP or HTTPS URL. */
 bool ws_url_of(const char *coordinator_url, struct text_builder *out);
