@@ -36,7 +36,7 @@ raft_id core_rules_leader(const struct raft *raft)
     return raft->state == RAFT_FOLLOWER ? raft->follower_state.current_leader.id : 0;
 }
 
-/* ---- followers: how far our log is known to be the leader's ---- */
+/* ---- follower: tracking the log prefix that matches the leader ---- */
 
 static void offer(struct core_rules *rules, const struct raft_message *message)
 {
@@ -58,7 +58,8 @@ static void offer(struct core_rules *rules, const struct raft_message *message)
     }
 }
 
-/* The core answers or stores: it has compared and accepts. */
+/* Advances matched_index. Called when libraft acknowledges or stores data, which means that its consistency check
+ * passed. */
 static void accept_offer(struct core_rules *rules)
 {
     if (rules->offered_index > rules->matched_index) rules->matched_index = rules->offered_index;
@@ -82,7 +83,8 @@ static void drop_entries(struct raft_message *message, raft_index count)
     struct raft_append_entries *args = &message->append_entries;
     if (count < args->n_entries) {
         args->n_entries -= (unsigned)count;
-        memmove(args->entries, args->entries + count, args->n_entries * sizeof *args->entries);        /* all share one batch */
+        /* All entries share one batch allocation, so nothing is freed here. */
+        memmove(args->entries, args->entries + count, args->n_entries * sizeof *args->entries);
         return;
     }
     message_free_payload(message);
@@ -100,7 +102,8 @@ static void skip_snapshot(const struct raft *raft, struct raft_message *message)
     args->prev_log_term = raft->log.snapshot.last_term;
 }
 
-/* What remains of a message whose entries must wait is a heartbeat; the leader sends them again. */
+/* Removes entries that are already in the snapshot or cannot be accepted yet, and caps the commit index. The leader
+ * resends entries that were not accepted. */
 static void shorten(struct core_rules *rules, struct raft_message *message)
 {
     struct raft_append_entries *args = &message->append_entries;
@@ -148,7 +151,7 @@ bool core_rules_may_elect(struct core_rules *rules)
     return !rules->is_installing && !is_behind(rules);
 }
 
-/* ---- leaders: what may be committed ---- */
+/* ---- leader: commit rules ---- */
 
 static raft_index match_of(const struct raft *raft, unsigned i, const struct raft_message *answer)
 {
@@ -163,7 +166,7 @@ static bool has_majority(const struct raft *raft, raft_index index, const struct
     return have > core_rules_voters(raft) / 2;
 }
 
-/* The highest index that, with this answer, more than half of the voters have. */
+/* Returns the highest index stored on a majority of voters, taking this response into account. */
 static raft_index majority_index(const struct raft *raft, const struct raft_message *answer)
 {
     raft_index best = 0;
@@ -174,7 +177,8 @@ static raft_index majority_index(const struct raft *raft, const struct raft_mess
     return best;
 }
 
-/* On an answer the core commits up to last_stored or nothing at all, whatever its term. So it is shown what may be committed. */
+/* On a response, libraft commits either up to last_stored or not at all, and ignores the entry's term. Temporarily set
+ * last_stored to the highest index that is safe to commit. */
 static void show_committable(struct core_rules *rules, const struct raft_message *message)
 {
     struct raft *raft = rules->raft;
@@ -189,7 +193,7 @@ static void show_committable(struct core_rules *rules, const struct raft_message
     else if (common < raft->last_stored) raft->last_stored = common;
 }
 
-/* ---- around a message ---- */
+/* ---- message hooks ---- */
 
 bool core_rules_begin(struct core_rules *rules, struct raft_message *message)
 {
@@ -215,7 +219,7 @@ void core_rules_end(struct core_rules *rules)
     rules->shown_voter = NULL;
 }
 
-/* ---- the disk ---- */
+/* ---- storage hooks ---- */
 
 void core_rules_append(struct core_rules *rules, unsigned entries_count)
 {
@@ -227,7 +231,8 @@ void core_rules_append(struct core_rules *rules, unsigned entries_count)
     rules->own_index = raft_last_index(raft) - entries_count + 1;
 }
 
-/* Entries of an older leadership of ours, written only now that we lead again: a core that leads would count copies of them. */
+/* A write from an earlier term may complete after this node has become leader again. Hide the leader role during the
+ * callback, so that libraft does not commit those entries by counting replicas. */
 void core_rules_appended(struct core_rules *rules, raft_term term, raft_io_append_cb cb, struct raft_io_append *req)
 {
     struct raft *raft = rules->raft;
@@ -255,7 +260,7 @@ void core_rules_stored(struct core_rules *rules)
     rules->is_installing = false;
 }
 
-/* ==== changes of members ============================================================================================ */
+/* ---- membership changes ---- */
 
 static void forget_from(struct core_members *members, size_t at)
 {
@@ -327,7 +332,7 @@ void core_members_append(struct core_members *members, const struct raft *raft, 
     for (unsigned i = 0; i < count; i++) add_entry(members, index + i, &entries[i]);
 }
 
-/* The first entry of ours that the core will cut off for another one; 0: none. */
+/* Returns the index of the first local entry that conflicts with `args`, or 0 if there is no conflict. */
 static raft_index first_replaced(const struct raft *raft, const struct raft_append_entries *args)
 {
     if (args->term < raft->current_term) return 0;

@@ -22,11 +22,11 @@
 #include "raft/message_codec.h"
 #include "raft/transport.h"
 
-/* ==== logs that are written anew ==================================================================================== */
+/* ---- rewriting a log ---- */
 /* Used to recover from the loss of a majority and to restore a backup. Both run once per process, so the loaded log is
  * not freed. */
 
-/* Entries that the snapshot has are left out: whoever lacks them gets the snapshot. */
+/* Writes the entries that follow the snapshot. Followers that need earlier entries receive the snapshot instead. */
 static int write_entries(struct log_store *store, const struct log_loaded *old, struct text_builder *why)
 {
     struct log_position before = { 0 };
@@ -56,7 +56,7 @@ static int write_new(const char *to, uint64_t node, const struct log_loaded *old
     return rc;
 }
 
-/* ---- a group that has lost its majority ---- */
+/* ---- recovery from quorum loss ---- */
 
 static int read_own(const char *from, struct log_loaded *out, struct log_position *last, struct text_builder *damage, struct text_builder *why)
 {
@@ -67,14 +67,14 @@ static int read_own(const char *from, struct log_loaded *out, struct log_positio
     rc = log_store_open(&store, &disk, 0, 0, LOG_STORE_TO_READ, why);
     if (rc == 0) rc = log_store_load(&store, out, why);
     if (rc == 0 && log_store_is_behind(&store)) log_store_explain(&store, damage);
-    out->vote = 0;                       /* it was given under another id */
+    out->vote = 0; /* The vote was cast under the node's previous id. */
     *last = store.last;
     log_store_close(&store);
     disk_close(&disk);
     return rc;
 }
 
-/* The last entry says that the node is alone. */
+/* Appends a configuration entry that makes this node the only member. */
 static void add_members(struct log_loaded *old, uint64_t node, const char *address)
 {
     struct raft_configuration alone = configuration_of_one(node, address);
@@ -85,8 +85,8 @@ static void add_members(struct log_loaded *old, uint64_t node, const char *addre
     old->entries[old->entries_count++] = (struct raft_entry){ .term = old->term, .type = RAFT_CHANGE, .buf = { .base = encoded.data, .len = encoded.length } };
 }
 
-/* Reads the log in `from`, and makes `to` that of `node`, which is alone in its group and has all that was read: up to *last. `to` NULL: only
- * reads. *damage: what that log had acknowledged and has no more. ERR_CORRUPT, ERR_IO. */
+/* Copies the log in `from` to a new single-member log for `node` in `to`. If `to` is NULL, only reads the log. Sets
+ * *last to the last entry and describes any lost acknowledged entries in *damage. Returns 0, ERR_CORRUPT or ERR_IO. */
 static int recover_log(const char *from, const char *to, uint64_t node, const char *address, struct log_position *last, struct text_builder *damage,
                 struct text_builder *why)
 {
@@ -94,11 +94,12 @@ static int recover_log(const char *from, const char *to, uint64_t node, const ch
     int rc = read_own(from, &old, last, damage, why);
     if (rc != 0 || to == NULL) return rc;
     add_members(&old, node, address);
-    if (mkdir(to, 0700) != 0) return disk_error(why, "make", to, -errno);
+    if (mkdir(to, 0700) != 0) return disk_error(why, "create", to, -errno);
     return write_new(to, node, &old, why);
 }
 
-/* Fills the empty folder `to` with the log of `node`, which is alone in its group and has `state` as that after entry `index`. ERR_IO. */
+/* Creates a single-member log for `node` in the empty directory `to`, with `state` as the snapshot at `index`. Returns
+ * 0 or ERR_IO. */
 static int begin_log(const char *to, uint64_t node, struct bytes state, uint64_t index, struct text_builder *why)
 {
     struct raft_buffer data = { .base = (void *)(uintptr_t)state.data, .len = state.length };
@@ -109,9 +110,9 @@ static int begin_log(const char *to, uint64_t node, struct bytes state, uint64_t
     return rc;
 }
 
-/* ==== the directory ================================================================================================= */
+/* ---- data directory ---- */
 
-/* The marker is one line: "perun raft node <id> <new|used>". It is replaced by rename, so it is there entirely or not at all. */
+/* The marker file contains one line, "perun raft node <id> <new|used>". It is replaced atomically by rename. */
 #define MARKER_PREFIX "perun raft node "
 #define MARKER_BYTES_MAX 64
 
@@ -124,10 +125,11 @@ static char *path_join(const char *directory, const char *name)
 
 static int make_directory(const char *path, struct text_builder *why)
 {
-    return mkdir(path, 0700) == 0 || errno == EEXIST ? 0 : disk_error(why, "make the directory", path, -errno);
+    return mkdir(path, 0700) == 0 || errno == EEXIST ? 0 : disk_error(why, "create the directory", path, -errno);
 }
 
-/* The entries of a folder but for those that are there before it is claimed; after removing what can be, if asked to. */
+/* Counts directory entries, ignoring the lock file and the temporary marker. With `remove_files`, first tries to delete
+ * each entry and counts those that remain. */
 static unsigned count_entries(const char *path, bool removes)
 {
     DIR *dir = opendir(path);
@@ -178,7 +180,7 @@ static int parse_marker(struct text line, uint64_t *id, bool *is_new)
     return 0;
 }
 
-/* ERR_NOT_FOUND: there is no marker. */
+/* Returns ERR_NOT_FOUND if the marker file does not exist. */
 static int read_marker(struct directory *d, struct text_builder *why)
 {
     OWNED(text_builder) line = { 0 }, cause = { 0 };
@@ -192,13 +194,15 @@ static int read_marker(struct directory *d, struct text_builder *why)
     return rc;
 }
 
-/* Another one each time: 44 bits, since messages carry ids below 2^62. */
+/* Returns a new Raft id for node number `id`. The random part has 44 bits because ids in messages must be below
+ * 2^62. */
 static uint64_t new_node(uint32_t id)
 {
     return rng_seed_from_system() >> 20 << 16 | id;
 }
 
-/* The log itself says whose it is: `recover` gives it another id. 0: it cannot be read, and says so when it is opened. */
+/* Returns the Raft id stored in the vote file, which differs from the marker after a recovery. Returns 0 if the file is
+ * unreadable. That error is reported when the log is opened. */
 static uint64_t owner_of_log(const struct directory *d)
 {
     OWNED(text_builder) ignored = { 0 };
@@ -218,12 +222,12 @@ static int claim(struct directory *d, uint32_t id, struct text_builder *why)
     uint64_t owner = rc == 0 && !d->is_new ? owner_of_log(d) : 0;
     if (transport_number(owner) == transport_number(d->node) && owner != 0) d->node = owner;
     if (rc == 0 && transport_number(d->node) != id) {
-        text_append_format(why, "the data directory %s belongs to node %u, this is node %u", d->path, transport_number(d->node), id);
+        text_append_format(why, "the data directory %s belongs to node %u, but this is node %u", d->path, transport_number(d->node), id);
         return ERR_CONFLICT;
     }
     if (rc != ERR_NOT_FOUND) return rc;
     if (count_entries(d->path, false) > 0) {
-        text_append_format(why, "the directory %s is neither empty nor the data directory of a node", d->path);
+        text_append_format(why, "the directory %s is not empty and is not a perun data directory", d->path);
         return ERR_CONFLICT;
     }
     d->is_new = true;
@@ -231,7 +235,8 @@ static int claim(struct directory *d, uint32_t id, struct text_builder *why)
     return write_marker(d, "new", why);
 }
 
-/* A log that was never marked as used may be the rest of a crash during bootstrap: no vote was cast with it, so it goes. */
+/* Creates the log directory, and empties it if the log was never marked as used. Such a log may be left over from a
+ * crash during bootstrap. Deleting it is safe because the node has not voted yet. */
 static int check_log(struct directory *d, struct text_builder *why)
 {
     int rc = make_directory(d->log_path, why);
@@ -283,7 +288,7 @@ static int make_ephemeral(struct directory *d, struct text_builder *why)
         }
         free(path);
     }
-    return disk_error(why, "make a directory for a log in memory in", "/dev/shm or /tmp", -errno);
+    return disk_error(why, "create a temporary log directory in", "/dev/shm or /tmp", -errno);
 }
 
 int directory_open(struct directory *d, const char *path, uint32_t id, struct text_builder *why)
@@ -301,7 +306,7 @@ int directory_open(struct directory *d, const char *path, uint32_t id, struct te
     return rc;
 }
 
-/* What is there is never removed: it may be the only copy. */
+/* Renames a log directory to raft.old-TIMESTAMP. It is never deleted because it may be the only copy. */
 static int put_away(struct directory *d, const char *folder, struct text_builder *why)
 {
     OWNED(text_builder) old = { 0 };
@@ -310,7 +315,7 @@ static int put_away(struct directory *d, const char *folder, struct text_builder
     return rename(folder, text_builder_cstr(&old)) == 0 ? 0 : disk_error(why, "rename", folder, -errno);
 }
 
-/* Old and new change places at once, so that an end at any moment leaves a log that can be started, or recovered again. */
+/* Swaps the old and new logs atomically, so that a crash always leaves a log that can be started or recovered again. */
 static int exchange(struct directory *d, const char *aside, struct text_builder *why)
 {
     int rc = renameat2(AT_FDCWD, aside, AT_FDCWD, d->log_path, RENAME_EXCHANGE) == 0 ? 0 : disk_error(why, "replace", d->log_path, -errno);
@@ -342,7 +347,7 @@ int replog_begin(const char *path, uint32_t id, struct bytes state, uint64_t ind
     struct directory d = { 0 };
     uint32_t owner = replog_stored_id(path);
     if (owner != 0) {
-        text_append_format(why, "%s has the log of coordinator %u already: name a new folder, or an empty one", path, owner);
+        text_append_format(why, "%s already contains the log of coordinator %u; specify a new or empty directory", path, owner);
         return ERR_CONFLICT;
     }
     int rc = directory_open(&d, path, id, why);

@@ -1,6 +1,7 @@
-/* The data directory of one node: made for its owner only, locked against a second process, and marked with the node's id, so
- * that no voter ever starts on the memory of another one. The log itself lives in the subdirectory `raft`. What replog.h offers for the folders of
- * nodes that do not run is here, too. */
+/* A node's data directory. It has mode 0700, is locked against other processes, and is marked with the node id so that
+ * a node never starts with another node's votes. The log is in the subdirectory `raft`. All calls block.
+ *
+ * directory.c also implements the functions in replog.h that operate on the directory of a stopped node. */
 #pragma once
 
 #include <stdbool.h>
@@ -11,20 +12,23 @@
 #include "common/base/text.h"
 #include "raft/vote_file.h"
 
-struct directory {                       /* zeroed is closed */
+struct directory { /* A zeroed struct is closed. */
     char *path;                          /* owned */
     char *log_path;                      /* owned; path + "/raft" */
-    uint64_t node;                       /* the whole id: transport_number */
+    uint64_t node; /* Full Raft id (see transport_number). */
     int lock_fd;
     bool is_open;
     bool is_ephemeral;                   /* removed on close */
-    bool is_new;                         /* the log has never been used: it must be bootstrapped, then marked */
+    bool is_new; /* The log is unused. Bootstrap it if needed, then call directory_mark_used. */
 };
 
-/* Opens `path` (NULL: a new one in memory, gone after close) for node `id`. ERR_BUSY: another process has it. ERR_CONFLICT: it
- * belongs to another node or is not ours. ERR_CORRUPT: its marker or its log is damaged. ERR_IO.
- * ERR_OBSOLETE: it has an older layout and was not modified. Appends a sentence to *why. */
+/* Opens `path` for node `id`. If `path` is NULL, creates a temporary directory that is removed on close. On failure,
+ * appends a message to *why and returns ERR_IO or one of:
+ * - ERR_BUSY: another process holds the lock.
+ * - ERR_CONFLICT: the directory belongs to another node or contains unrelated files.
+ * - ERR_CORRUPT: the node marker is damaged.
+ * - ERR_OBSOLETE: the directory has an older layout. It was not modified. */
 MUST_CHECK int directory_open(struct directory *directory, const char *path, uint32_t id, struct text_builder *why);
-/* The log is bootstrapped: from now on an empty log is a loss, not a beginning. ERR_IO. */
+/* Records that the log is in use. From then on, an empty log is treated as data loss. Returns 0 or ERR_IO. */
 MUST_CHECK int directory_mark_used(struct directory *directory, struct text_builder *why);
 void directory_close(struct directory *directory);

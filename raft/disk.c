@@ -217,7 +217,7 @@ static void on_name(void *arg, const char *name)
 int disk_numbers_find(const struct disk *disk, const char *prefix, struct disk_numbers *out, struct text_builder *why)
 {
     int rc = disk->each(disk->self, on_name, &(struct search){ prefix, out });
-    return rc == 0 ? 0 : disk_error(why, "list", "the folder of the log", rc);
+    return rc == 0 ? 0 : disk_error(why, "list", "the log directory", rc);
 }
 
 void disk_numbers_free(struct disk_numbers *numbers)

@@ -4,9 +4,9 @@
 #include "raft/core_rules.h"
 #include "raft/log_io.h"
 
-#define GRACE_MS 4u                      /* evidence reaches all survivors of one site within this */
-#define RANK_DELAY_MS_MIN 8u             /* a vote costs two synced writes on two disks */
-#define ATTEMPTS_EVEN 4u                 /* behind them pauses double: votes take as long as the slowest disk and processor make them */
+#define GRACE_MS 4u /* Time for all nodes at one site to detect the leader's exit. */
+#define RANK_DELAY_MS_MIN 8u /* A vote takes two synced writes on each of two disks. */
+#define ATTEMPTS_EVEN 4u /* After this many attempts the delay doubles each time, to allow for slow disks and CPUs. */
 #define ATTEMPTS_MAX 10u
 
 static uint64_t loop_ms(const struct failover *f)
@@ -14,14 +14,14 @@ static uint64_t loop_ms(const struct failover *f)
     return uv_now(f->timer.loop);
 }
 
-/* Evidence grows old: the id may soon be a new process that leads. */
+/* True if `id` exited recently. The result expires because the node may restart and become leader again. */
 static bool is_gone(const struct failover *f, raft_id id)
 {
     return id != 0 && id == f->gone_id && loop_ms(f) - f->gone_ms < 2 * (uint64_t)f->raft->election_timeout;
 }
 
-/* The core gives its leader up by becoming a candidate. Who does not vote yet never does, and would refuse its vote for ever; but it may be
- * needed: the others may have the entry that makes it a voter. */
+/* libraft clears the current leader only when it becomes a candidate. A non-voter never does, so it would refuse to
+ * vote forever. Clear the leader directly in that case, because other nodes may already count this node as a voter. */
 static void stop_believing(struct failover *f)
 {
     log_io_expire(f->io, true);
@@ -31,7 +31,7 @@ static void stop_believing(struct failover *f)
     f->raft->follower_state.current_leader.address = NULL;
 }
 
-/* 0 for the voter with the smallest id among those that survive. */
+/* Returns this node's position among the surviving voters in id order, starting at 0. */
 static unsigned rank(const struct failover *f, unsigned *survivors)
 {
     unsigned lower = 0;
@@ -52,7 +52,8 @@ static void schedule(struct failover *f, unsigned delay_ms)
     (void)uv_timer_start(&f->timer, on_turn, delay_ms, 0);
 }
 
-/* By rank, too, once they double: equal pauses would split the same votes again. */
+/* Returns the delay before the next attempt. The backoff depends on the rank because equal delays would repeat a split
+ * vote. */
 static unsigned pause_ms(const struct failover *f)
 {
     unsigned survivors, before = rank(f, &survivors);
@@ -65,7 +66,7 @@ static void on_turn(uv_timer_t *timer)
     struct failover *f = container_of(timer, struct failover, timer);
     raft_id leader = core_rules_leader(f->raft);
     if (f->raft->state == RAFT_LEADER || f->raft->state == RAFT_UNAVAILABLE) return;
-    if (leader != 0 && leader != f->gone_id) return;             /* somebody else leads */
+    if (leader != 0 && leader != f->gone_id) return; /* A new leader was elected. */
     bool has_just_voted = f->raft->state == RAFT_FOLLOWER && leader == 0 && f->attempts == 0;
     if (!has_just_voted) log_io_expire(f->io, false);
     if (++f->attempts < ATTEMPTS_MAX) schedule(f, pause_ms(f));

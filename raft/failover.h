@@ -1,13 +1,16 @@
-/* A new leader within milliseconds of the old one's death. Raft's followers wait for timeouts, because silence is all that the
- * algorithm knows; we also see connections close. Evidence never votes: it only makes this node's own election timer run out
- * early (dissertation, 3.4: any server may start an election at any time), so wrong evidence costs an election, never safety.
+/* Fast leader failover. Standard Raft detects a dead leader only by timeout. This module also reacts to closed and
+ * refused connections, so a new leader is elected within milliseconds. Loop thread only.
  *
- * The stages of a follower whose leader's process is gone:
- *  1. it stops believing in the leader at once, without asking for votes (a voter that believes in a leader refuses);
- *  2. after a grace that lets the others get their evidence, and a delay by rank so that they do not split the votes,
- *     it asks for pre-votes; again, with growing pauses, if nobody leads; then the ordinary timers go on.
- * And a voter that has heard nothing for the election timeout, its random extra not yet over, stops believing as soon as
- * somebody asks for a pre-vote (dissertation, 9.6), which helps against leaders that hang. */
+ * Detection only expires the local election timer early. Any server may start an election at any time (Ongaro's
+ * dissertation, section 3.4), so a false alarm costs an election but does not affect safety.
+ *
+ * When the leader's process exits, each follower takes two steps:
+ * 1. It clears its current leader without requesting votes. A follower that still has a leader would refuse to vote.
+ * 2. It waits briefly for the other followers to detect the exit, adds a delay based on its rank to avoid split votes,
+ *    and requests pre-votes. It retries with backoff, then falls back to the normal timers.
+ *
+ * A follower also clears its leader on a pre-vote request if the base election timeout has elapsed, even if its
+ * randomized timeout has not (section 9.6). This speeds up failover from a hung leader. */
 #pragma once
 
 #include <raft.h>
@@ -18,19 +21,19 @@
 struct log_io;
 
 struct failover {
-    uv_timer_t timer;                    /* the owner closes it */
+    uv_timer_t timer; /* Closed by the owner of this struct. */
     struct raft *raft;                   /* borrowed */
     struct log_io *io;                   /* borrowed */
-    raft_id gone_id;                     /* 0: none */
-    uint64_t gone_ms;                    /* loop time of the evidence */
+    raft_id gone_id; /* The leader whose process exited, or 0. */
+    uint64_t gone_ms; /* Loop time at which the exit was detected. */
     unsigned attempts;
     unsigned rank_delay_ms;
 };
 
 void failover_init(struct failover *failover, uv_loop_t *loop, struct raft *raft, struct log_io *io);
-/* The process of `peer` has ended. Returns true if that changed the core's state. */
+/* Handles the exit of `peer`'s process. Returns true if the peer was the leader and a failover has started. */
 bool failover_peer_gone(struct failover *failover, raft_id peer);
-/* A new connection to the peer: it is back. */
+/* Call when a connection to `peer` is established again. */
 void failover_peer_back(struct failover *failover, raft_id peer);
-/* Before the core sees a message. */
+/* Call before libraft handles a message. */
 void failover_on_message(struct failover *failover, const struct raft_message *message);

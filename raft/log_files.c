@@ -17,16 +17,16 @@
 struct header {
     uint64_t magic;
     uint64_t node;
-    uint64_t sequence;                   /* files count in this order */
-    struct log_position before;          /* the entry before the first */
+    uint64_t sequence; /* Segments are read in this order. */
+    struct log_position before; /* Position of the entry that precedes the segment. */
     uint32_t seed;
-    uint32_t batch;                      /* of the first record */
-    uint32_t is_reset;                   /* nothing in older files counts */
+    uint32_t batch; /* Batch number of the first record. */
+    uint32_t is_reset; /* If set, entries in older segments are ignored. */
     uint32_t checksum;
 };
 
-struct record {                          /* then the payload, padded to 8 bytes */
-    uint32_t checksum;                   /* of all behind it, payload included */
+struct record { /* Record header. It is followed by the payload, padded to a multiple of 8 bytes. */
+    uint32_t checksum; /* Covers the remaining fields and the payload. */
     uint32_t length;
     uint64_t index, term;
     uint32_t batch, type;
@@ -68,7 +68,7 @@ int log_files_make_spare(const struct disk *disk, uint64_t number, uint64_t byte
     int rc = 0;
     name_of(name, number);
     int file = disk->open(disk->self, name, true);
-    if (file < 0) return disk_error(why, "make", name, file);
+    if (file < 0) return disk_error(why, "create", name, file);
     for (uint64_t at = 0, piece; rc == 0 && at < bytes; at += piece) {
         piece = bytes - at < ZEROS_BYTES ? bytes - at : ZEROS_BYTES;
         rc = disk->write(disk->self, file, zeros, piece, at);
@@ -78,7 +78,7 @@ int log_files_make_spare(const struct disk *disk, uint64_t number, uint64_t byte
     if (rc == 0) return file;
     disk->close(disk->self, file);
     (void)disk->remove(disk->self, name);
-    return disk_error(why, "make", name, rc);
+    return disk_error(why, "create", name, rc);
 }
 
 static void add_segment(struct log_files *f, struct log_segment segment)
@@ -87,7 +87,7 @@ static void add_segment(struct log_files *f, struct log_segment segment)
     f->segments[f->segments_count++] = segment;
 }
 
-/* The header is written with the first batch behind it. */
+/* Starts a new segment. Its header is synced together with the first batch. */
 static int begin_file(struct log_files *f, struct log_position before, size_t room, struct text_builder *why)
 {
     uint64_t number = f->spare_number, bytes = f->size;
@@ -118,7 +118,8 @@ static int begin_file(struct log_files *f, struct log_position before, size_t ro
 
 void log_files_add(struct log_files *f, struct log_position before, const struct raft_entry *entries, unsigned count)
 {
-    if (before.index < f->out_before.index) f->out.length = 0;       /* replaced before they were written */
+    /* The pending entries were replaced before they were written. */
+    if (before.index < f->out_before.index) f->out.length = 0;
     if (f->out.length == 0) f->out_before = before;
     for (unsigned i = 0; i < count; i++) {
         const struct raft_entry *entry = &entries[i];
@@ -133,7 +134,7 @@ void log_files_add(struct log_files *f, struct log_position before, const struct
     }
 }
 
-/* Which seed counts is known only when the batch goes to a file. */
+/* Fills in the checksums. This happens at flush time because the seed depends on the target segment. */
 static void seal_records(struct log_files *f)
 {
     for (size_t at = 0; at < f->out.length;) {
@@ -145,7 +146,8 @@ static void seal_records(struct log_files *f)
     }
 }
 
-/* A file has nothing from before its beginning: so the older ones can go when a snapshot has what is in them. */
+/* True if the pending batch can go into the active segment. A segment never contains entries from before its start
+ * position, so that older segments can be removed once a snapshot covers them. */
 static bool fits(const struct log_files *f)
 {
     return f->file >= 0 && f->offset + f->out.length <= f->file_bytes && f->out_before.index >= f->segments[f->segments_count - 1].before.index;
@@ -193,7 +195,7 @@ int log_files_drop(struct log_files *f, uint64_t index, struct text_builder *why
 
 /* ---- reading ---- */
 
-struct found {                           /* a file `log-N` */
+struct found { /* A segment file found on disk. */
     uint64_t number;
     struct header header;
     bool is_sound;
@@ -231,18 +233,19 @@ static bool record_at(struct bytes file, size_t at, uint32_t seed, struct record
     return bytes_crc32c(seed, file.data + at + sizeof out->checksum, sizeof *out - sizeof out->checksum + out->length) == out->checksum;
 }
 
-/* false: the file is no part of the log. What is missing in front of it does not matter if the snapshot has it. */
+/* Prepares `c` for the records of a segment. Returns false if the segment does not continue the log. A gap is allowed
+ * if the snapshot covers it. */
 static bool begins_in(struct log_content *c, const struct header *header, uint64_t snapshot_index, bool is_first)
 {
     bool follows = !is_first && !header->is_reset && log_content_at(c, header->before.index).term == header->before.term;
     if (!follows && !is_first && !header->is_reset && header->before.index > snapshot_index) return false;
-    if (follows) return true;                        /* its first record replaces what it replaces; it may not have been written */
+    if (follows) return true; /* Do not truncate yet. The segment's first record may never have been written. */
     log_content_cut(c, 0);
     c->before = header->before;
     return true;
 }
 
-/* Returns how much of the file counts. */
+/* Reads a segment's records into *out. Returns the number of bytes of the file to keep. */
 static size_t read_records(struct bytes file, const char *name, const struct header *header, struct log_content *out, struct log_position *proven,
                            struct text_builder *complaint)
 {
@@ -268,7 +271,8 @@ static size_t read_records(struct bytes file, const char *name, const struct hea
     return is_damaged ? file.length : at;
 }
 
-/* Whose header is bad comes where its name puts it: names mostly follow the order. */
+/* Orders segments by sequence number. If a header is damaged, falls back to the file number, which usually gives the
+ * same order. */
 static int by_sequence(const void *a, const void *b)
 {
     const struct found *x = a, *y = b;
@@ -287,14 +291,15 @@ static int look_at(const struct log_files *f, struct found *found, const char *n
     int file = f->disk->open(f->disk->self, name, false);
     if (file < 0) return file;
     int rc = f->disk->read(f->disk->self, file, &found->header, sizeof found->header, 0);
-    if (rc == -ENODATA) rc = 0;                      /* shorter than a header: damaged, or not finished */
+    if (rc == -ENODATA) rc = 0; /* A file shorter than a header is treated as damaged or unused. */
     f->disk->close(f->disk->self, file);
     found->is_sound = is_sound(&found->header, f->node);
     *is_unused = memcmp(&found->header, &zeros, sizeof zeros) == 0;
     return rc;
 }
 
-/* Files made ahead, and one whose first batch was cut off before anything of it was there, go. `list` has room for all `numbers`; *count stay. */
+/* Removes segments that were never written and stores the rest in `list`, in log order. `list` must have capacity for
+ * all of `numbers`. */
 static int sort_files(struct log_files *f, const struct disk_numbers *numbers, struct found *list, size_t *count, struct text_builder *why)
 {
     for (size_t i = 0; i < numbers->count; i++) {
@@ -313,12 +318,13 @@ static int sort_files(struct log_files *f, const struct disk_numbers *numbers, s
     return 0;
 }
 
-/* Nothing is written behind what was found: else each start would cost a file of zeros. */
+/* Frees the unused end of a segment. Segments are not reused after a restart, so each restart would otherwise waste the
+ * preallocated space. */
 static int give_back(const struct log_files *f, const char *name, size_t used, struct text_builder *why)
 {
     int file = f->disk->open(f->disk->self, name, false), rc = file < 0 ? file : f->disk->cut(f->disk->self, file, used);
     if (file >= 0) f->disk->close(f->disk->self, file);
-    return rc == 0 ? 0 : disk_error(why, "cut", name, rc);
+    return rc == 0 ? 0 : disk_error(why, "truncate", name, rc);
 }
 
 static int read_file(struct log_files *f, const struct found *found, uint64_t snapshot_index, struct log_content *out, struct log_position *proven,
@@ -331,7 +337,7 @@ static int read_file(struct log_files *f, const struct found *found, uint64_t sn
     if (rc != 0) {
         rc = disk_error(complaint, "read", name, rc);
     } else if (!found->is_sound || !begins_in(out, &found->header, snapshot_index, f->segments_count == 0)) {
-        rc = disk_set_aside(f->disk, name, found->is_sound ? "does not follow what was read before it" : "is damaged at its beginning", complaint);
+        rc = disk_set_aside(f->disk, name, found->is_sound ? "does not continue the preceding log file" : "has a damaged header", complaint);
     } else {
         size_t used = read_records(bytes_buffer_view(&content), name, &found->header, out, proven, complaint);
         if (used < content.length) rc = give_back(f, name, used, complaint);
@@ -356,10 +362,10 @@ void log_files_say_missing(const struct log_files *f, bool is_in_front, struct t
 {
     char name[NAME_BYTES] = "the snapshot";
     if (f->segments_count > 0) name_of(name, f->segments[is_in_front ? 0 : f->segments_count - 1].number);
-    text_append_format(complaint, "what came %s %s is missing", is_in_front ? "before" : "behind", name);
+    text_append_format(complaint, "entries %s %s are missing", is_in_front ? "before" : "after", name);
 }
 
-/* ---- reading again ---- */
+/* ---- scrubbing ---- */
 
 uint64_t log_files_next_closed(const struct log_files *f, uint64_t number)
 {
@@ -381,7 +387,7 @@ void log_files_check(const struct disk *disk, uint64_t node, uint64_t number, st
     size_t at = 0;
     if (rc == 0 && bytes_take(&head, &header, sizeof header) && is_sound(&header, node)) {
         for (at = sizeof header; record_at(file, at, header.seed, &record);) at += sizeof record + padded(record.length);
-        while (at < file.length && file.data[at] == 0) at++;             /* what was made ahead and not used */
+        while (at < file.length && file.data[at] == 0) at++; /* Skip unused preallocated space. */
     }
     (void)snprintf(what, sizeof what, "is damaged at byte %zu", at);
     if (rc != 0 && rc != -ENOENT) (void)disk_error(damage, "read", name, rc);

@@ -1,12 +1,15 @@
-/* The log on disk: files `log-N` of 8 MiB of zeros that are made ahead of need, so that a batch of entries is one overwrite and one flush.
- * A file begins with a header; then come records, each with its index. A record with an index that was there before replaces that entry and
- * all behind it, so truncating writes nothing. After a start nothing is written behind what was found: a new file begins.
+/* Stores log entries in segment files named `log-N`. Segments are preallocated with 8 MiB of zeros, so a batch of
+ * entries needs one write and one sync.
  *
- * What a reader can tell: checksums start from a random number of the file, so no payload and no former use of the disk looks like a record.
- * A write that was cut off is the last thing in a log; whatever carries a batch number two higher was written after that had been synced,
- * and proves that there is damage and not just an end.
+ * A segment contains a header followed by records, each with its log index. A record that repeats an index replaces
+ * that entry and all later ones, so truncation needs no write. After a restart, writing always continues in a new
+ * segment.
  *
- * One thread at a time, but for log_files_make_spare. */
+ * Checksums use a random seed per segment, so payloads and stale disk contents cannot be mistaken for records. A torn
+ * write can only occur at the end of the log. If an unreadable record is followed by a batch at least two higher than
+ * the last readable one, the record had been synced and the segment is damaged.
+ *
+ * Use from one thread at a time unless noted otherwise. */
 #pragma once
 
 #include <raft.h>
@@ -21,32 +24,32 @@
 #define LOG_FILE_BYTES (8u << 20)
 
 struct log_segment {
-    uint64_t number;                     /* of its name */
-    struct log_position before;          /* the entry before its first */
+    uint64_t number; /* The N in the file name. */
+    struct log_position before; /* Position of the entry that precedes the segment. */
 };
 
-struct log_files {                       /* zeroed, then log_files_init */
+struct log_files { /* Initialize with log_files_init. */
     const struct disk *disk;             /* borrowed */
     uint64_t node;
-    uint64_t size;                       /* of a file that is made ahead; LOG_FILE_BYTES, but for tests */
-    struct log_segment *segments;        /* oldest first; the last one is written to, if `file` is open */
+    uint64_t size; /* Size of a preallocated segment in bytes. LOG_FILE_BYTES except in tests. */
+    struct log_segment *segments; /* Oldest first. The last segment is the active one if `file` is open. */
     size_t segments_count;
-    int file;                            /* -1: the next batch begins a new one */
+    int file; /* Handle of the active segment, or -1 if the next batch starts a new segment. */
     uint64_t file_bytes, offset;
     struct rng rng;
-    uint32_t seed;                       /* of its checksums */
+    uint32_t seed; /* Checksum seed of the active segment. */
     uint32_t batch;
-    uint64_t sequence;                   /* of the next header */
-    _Atomic uint64_t next_number;        /* of the next name; whoever makes a file takes one */
-    bool is_reset_due;                   /* nothing that is on disk leads up to the next entry */
-    struct bytes_buffer out;             /* records of the batch */
-    struct log_position out_before;      /* the entry before its first */
-    int spare;                           /* -1: none */
+    uint64_t sequence; /* Sequence number for the next segment header. */
+    _Atomic uint64_t next_number; /* Number for the next file name. Incremented from several threads. */
+    bool is_reset_due; /* The next entry does not continue the log on disk, so older segments must be ignored. */
+    struct bytes_buffer out; /* Records of the pending batch. */
+    struct log_position out_before; /* Position of the entry that precedes the pending batch. */
+    int spare; /* Handle of the next preallocated segment, or -1. */
     uint64_t spare_number;
 };
 
-struct log_content {                     /* what was read; all with raft_malloc, as libraft takes it */
-    struct log_position before;          /* the entry before the first */
+struct log_content { /* Entries read from disk. Allocated with raft_malloc so that libraft can take ownership. */
+    struct log_position before; /* Position that precedes entries[0]. */
     struct raft_entry *entries;
     size_t count, capacity;
 };
@@ -54,25 +57,32 @@ struct log_content {                     /* what was read; all with raft_malloc,
 void log_files_init(struct log_files *files, const struct disk *disk, uint64_t node, uint64_t seed);
 void log_files_free(struct log_files *files);
 
-/* Before anything is written. `snapshot`: what the log up to there was is known without it. Damage is no error: *out ends where it begins,
- * *complaint gets what is wrong with which file, and *proven is raised to what must have been there. ERR_IO with a sentence in *complaint. */
+/* Reads the log. Call before any write. Entries up to `snapshot_index` may be missing.
+ *
+ * Damage is not an error. In that case *out ends before the damage, *problems describes the affected files, and
+ * *known_written is raised to the last position known to have been written. Returns 0, or ERR_IO with a message in
+ * *problems. */
 MUST_CHECK int log_files_read(struct log_files *files, uint64_t snapshot_index, struct log_content *out, struct log_position *proven,
                               struct text_builder *complaint);
-/* Where entries are missing and no damage was seen, because a file was cut, zeroed or deleted: names the first file that was read, or the last. */
+/* Reports that entries are missing before the first segment (`is_at_start`) or after the last one. Use this when there
+ * is no visible damage because a file was truncated, zeroed or deleted. */
 void log_files_say_missing(const struct log_files *files, bool is_in_front, struct text_builder *complaint);
-struct log_position log_content_at(const struct log_content *content, uint64_t index);       /* term 0: not in it */
+/* Returns the position of the entry at `index`. The term is 0 if the index is out of range. */
+struct log_position log_content_at(const struct log_content *content, uint64_t index);
 void log_content_cut(struct log_content *content, uint64_t from_index);
 
-/* Adds entries to the batch, which is written by the next flush. `before`: the entry before them. */
+/* Adds entries to the batch that the next flush writes. `before` is the position that precedes them. */
 void log_files_add(struct log_files *files, struct log_position before, const struct raft_entry *entries, unsigned count);
-MUST_CHECK int log_files_flush(struct log_files *files, struct text_builder *why);           /* ERR_IO */
-/* A snapshot up to `at` has replaced everything. ERR_IO. */
+/* Writes and syncs the pending batch. Returns 0 or ERR_IO. */
+MUST_CHECK int log_files_flush(struct log_files *files, struct text_builder *why);
+/* Starts an empty log after a snapshot that ends at `at`. Returns 0 or ERR_IO. */
 MUST_CHECK int log_files_reset(struct log_files *files, struct log_position at, struct text_builder *why);
-/* Removes the files that only have entries up to `index`. ERR_IO. */
+/* Removes segments that contain no entries after `index`. Returns 0 or ERR_IO. */
 MUST_CHECK int log_files_drop(struct log_files *files, uint64_t index, struct text_builder *why);
-/* The closed file with the lowest number above this one; 0: there is none. */
+/* Returns the lowest number of a closed segment above `number`, or 0 if there is none. */
 uint64_t log_files_next_closed(const struct log_files *files, uint64_t number);
-/* Reads a closed file once more. *damage gets a sentence if it is not what was written, none if it is gone. Any thread. */
+/* Verifies a closed segment and describes any damage in *damage. A deleted segment is ignored. Safe on any thread. */
 void log_files_check(const struct disk *disk, uint64_t node, uint64_t number, struct text_builder *damage);
-/* An empty file on disk, with the number of log_files.next_number++: its handle, or ERR_IO. Any thread. */
+/* Preallocates a segment. Take `number` from log_files.next_number++. Returns the file handle or ERR_IO. Safe on any
+ * thread. */
 MUST_CHECK int log_files_make_spare(const struct disk *disk, uint64_t number, uint64_t bytes, struct text_builder *why);

@@ -12,37 +12,44 @@
 #include "raft/log_store.h"
 #include "raft/message_codec.h"
 
-#define SYNC_MARK_MS 50u                 /* a mark is at most so much older on disk: see vote_file.h */
+#define SYNC_MARK_MS 50u /* Interval for syncing the last acknowledged position (see vote_file.h). */
 #define SCARCE_RETRY_MS 1000u
 #define SNAPSHOTS_KEPT 2u
-#define CHECK_AGAIN_MS 100u              /* between two files, once what was damaged is replaced */
-#define LATE_TICKS 4u                    /* a tick is late when more than this many intervals have passed since the last one */
-/* An election takes two synced writes of the candidate, then two of a voter; the rest is for those who ask at the same time. */
+#define CHECK_AGAIN_MS 100u /* Interval between file checks while a repair is being verified. */
+#define LATE_TICKS 4u /* A tick is late if more than this many intervals have passed since the previous one. */
+/* The election timeout must cover this many synced writes. The candidate and a voter need two each. The rest is a
+ * margin for competing candidates. */
 #define ELECTION_WRITES 8u
 #define ELECTION_MS_MAX 10000u
 
-#define ENTRIES_BYTES_MAX (16u << 20)    /* a snapshot is due then, however few they are, */
-#define LARGE_ENTRIES_TRAILING 64u       /* and so many stay for who is a little behind */
+/* Appending this many bytes triggers a snapshot, regardless of the entry count. */
+#define ENTRIES_BYTES_MAX (16u << 20)
+#define LARGE_ENTRIES_TRAILING 64u /* Entries kept for lagging followers after a snapshot triggered by size. */
 
 enum job_kind { JOB_APPEND, JOB_REPLACE, JOB_DROP, JOB_CHECK };
 
-struct job {                             /* of a batch; comes back with a status */
+struct job { /* One operation in a write batch. */
     struct job *next;
     enum job_kind kind;
-    int status;                          /* of libraft */
-    const struct raft_entry *entries;    /* libraft's until it is told */
+    int status; /* 0 or a RAFT_* error code. */
+    const struct raft_entry *entries; /* Borrowed from libraft until the append completes. */
     unsigned count;
-    struct log_position before, last;    /* around the entries; REPLACE: the snapshot */
-    uint64_t index;                      /* DROP: entries up to it may go; CHECK: number of a file, and then of the next one */
-    uint64_t begun_ns;                   /* APPEND */
-    void *req;                           /* raft_io_append or struct put; DROP: NULL */
+    /* The position that precedes the entries, and that of the last entry. For JOB_REPLACE, `last` is the snapshot
+     * position. */
+    struct log_position before, last;
+    /* For JOB_DROP, the last entry that may be removed. For JOB_CHECK, the previously checked segment on input and the
+     * next segment on output. */
+    uint64_t index;
+    uint64_t begun_ns; /* Submission time of a JOB_APPEND. */
+    void *req; /* A raft_io_append for JOB_APPEND, a struct put for JOB_REPLACE, otherwise NULL. */
 };
 
 struct queue {
     struct job *first, **end;
 };
 
-struct work {                            /* in a thread of libuv's pool; then `done`, on the loop, which may free it */
+/* A background task. `run` executes in the thread pool. `done` then runs on the loop and may free the task. */
+struct work {
     uv_work_t req;
     struct log_io *log;
     void (*run)(struct work *work);
@@ -54,8 +61,8 @@ struct put {
     struct raft_io_snapshot_put *req;
     const struct raft_snapshot *snapshot;
     unsigned trailing;
-    bool is_repair;                      /* nothing that is older stays */
-    uint64_t oldest;                     /* of the snapshots that stay */
+    bool is_repair; /* This snapshot replaces damaged files, so older snapshots and segments are removed. */
+    uint64_t oldest; /* Index of the oldest retained snapshot. */
     int status;
     struct text_builder why;
 };
@@ -74,7 +81,7 @@ struct async {
     int status;
 };
 
-struct unsent {                          /* a message that nobody takes */
+struct unsent { /* A message that could not be sent. */
     struct raft_io_send *req;
     struct unsent *next;
 };
@@ -83,17 +90,17 @@ struct log_io {
     struct raft_io io;
     struct log_io_options options;
     struct disk disk;
-    struct log_store store;              /* `store.log` belongs to the batch while one is written */
+    struct log_store store; /* While a batch is being written, only the writer thread may use `store.log`. */
     struct core_rules rules;
     struct core_members members;
     struct rng rng;
     uv_timer_t tick_timer, mark_timer;
-    uint64_t offset_ms;                  /* our time is so far ahead */
+    uint64_t offset_ms; /* Offset of libraft's clock from the loop time. */
     uint64_t last_tick_ms;
     unsigned tick_ms;
-    unsigned election_ms;                /* as configured */
-    uint64_t term_write_ns;              /* how long the last one took */
-    struct unsent *unsent;               /* whose they are is told soon */
+    unsigned election_ms; /* Configured election timeout. */
+    uint64_t term_write_ns; /* Duration of the last write of the term. */
+    struct unsent *unsent; /* Failed sends. Their callbacks run on the next tick. */
     struct job *failed_appends;          /* newest first */
     bool is_muted, is_late, has_failed;
     char reason[RAFT_ERRMSG_BUF_SIZE + 128];
@@ -102,26 +109,26 @@ struct log_io {
     raft_io_close_cb on_closed;
     unsigned open_handles, works;
     bool is_closing, is_ending, is_syncing_mark;
-    struct queue todo;                   /* waits for the batch that is being written */
-    struct job *batch;                   /* NULL: none is */
+    struct queue todo; /* Jobs for the next batch. */
+    struct job *batch; /* The batch being written, or NULL. */
     struct work batch_work;
-    char failure[RAFT_ERRMSG_BUF_SIZE];  /* of a batch: nothing is written after it */
-    int spare;                           /* the next file, made and not yet taken; negative: there is none */
+    char failure[RAFT_ERRMSG_BUF_SIZE]; /* Error message of a failed batch. Once set, no more batches are written. */
+    int spare; /* Handle of a preallocated segment not yet passed to the writer. Negative if there is none. */
     uint64_t spare_number;
     struct work spare_work;
     uint64_t spare_retry_ms;
     struct text_builder scarcity;
     bool is_spare_wanted, is_making_spare, is_scarce;
-    /* ---- reading what is on disk once more ---- */
+    /* ---- background scrubbing ---- */
     struct work check_work;
     struct text_builder damage;
-    uint64_t checked;                    /* number of the file of the log that was read last; 0: the snapshots were */
+    uint64_t checked; /* Number of the segment checked last, or 0 for the snapshots. */
     uint64_t check_due_ms;
-    unsigned snapshot_threshold;         /* of the core, but while a snapshot is due at once, or was made in vain */
-    unsigned snapshot_trailing;          /* of the core, but while entries are large */
-    uint64_t entries_bytes;              /* since the last snapshot began */
+    unsigned snapshot_threshold; /* Configured value. libraft's copy is changed to force or postpone a snapshot. */
+    unsigned snapshot_trailing; /* Configured value. libraft's copy is lowered while entries are large. */
+    uint64_t entries_bytes; /* Bytes appended since the last snapshot started. */
     bool is_checking;
-    enum { FILES_SOUND, FILES_DAMAGED, FILES_REPLACED /* and read again from the first on */ } files;
+    enum { FILES_SOUND, FILES_DAMAGED, FILES_REPLACED /* repair is being verified */ } files;
 };
 
 static struct log_io *log_of(struct raft_io *io)
@@ -136,7 +143,7 @@ static int fail(struct log_io *log, struct text_builder *why)
     return RAFT_IOERR;
 }
 
-/* Of the disk: it is final. */
+/* Records a nonzero disk status as a fatal failure. Returns `status`. */
 static int checked(struct log_io *log, const char *what, int status)
 {
     if (status == 0 || log->has_failed || log->is_closing) return status;
@@ -194,7 +201,7 @@ static void begin_work(struct log_io *log, struct work *work, void (*run)(struct
     INVARIANT(uv_queue_work(log->options.loop, &work->req, on_work, on_work_done) == 0);
 }
 
-/* ---- the next file, ahead of need ---- */
+/* ---- segment preallocation ---- */
 
 static void make_spare(struct work *work)
 {
@@ -234,7 +241,8 @@ static int do_job(struct log_io *log, struct job *job, struct text_builder *why)
     return rc;
 }
 
-/* All appends up to something else are one write; a failure is that of all that are not on disk yet. */
+/* Runs in the thread pool. Consecutive appends are combined into one write. After an error, every job that is not yet
+ * on disk fails. */
 static void write_batch(struct work *work)
 {
     struct log_io *log = work->log;
@@ -273,7 +281,7 @@ static void enqueue(struct log_io *log, const struct job *job)
     begin_batch(log);
 }
 
-/* ---- reading what is on disk once more: one file after the other, then the snapshots, and again ---- */
+/* ---- background scrubbing: repeatedly verifies each closed segment, then the snapshots ---- */
 
 static void read_again(struct work *work)
 {
@@ -282,7 +290,7 @@ static void read_again(struct work *work)
     else log_files_check(&log->disk, log->store.log.node, log->checked, &log->damage);
 }
 
-/* Nothing is lost yet: the core has in memory what the file had, and a snapshot of that makes the file superfluous. */
+/* Forces a snapshot that makes the damaged file unnecessary. No data is lost because the state is still in memory. */
 static void begin_repair(struct log_io *log, const struct text_builder *damage)
 {
     if (log->files == FILES_DAMAGED) return;
@@ -312,7 +320,8 @@ static void on_read_again(struct work *work)
     log->check_due_ms = uv_now(log->options.loop) + (log->files == FILES_REPLACED ? CHECK_AGAIN_MS : log->options.check_ms);
 }
 
-/* Between two batches it is known which files are closed. */
+/* Starts the next check if it is due. The segment is chosen by a batch job because only the writer may read the segment
+ * list. */
 static void maybe_check(struct log_io *log)
 {
     if (log->is_checking || log->files == FILES_DAMAGED || uv_now(log->options.loop) < log->check_due_ms) return;
@@ -320,8 +329,8 @@ static void maybe_check(struct log_io *log)
     enqueue(log, &(struct job){ .kind = JOB_CHECK, .index = log->checked });
 }
 
-/* On a failed append the core cuts its log at that entry, and crashes when an older one was cut off before: so failures wait for the end, and are
- * then told from the newest to the oldest. */
+/* When an append fails, libraft truncates its log at that entry. It crashes if an earlier failure has already removed
+ * the entry. Failures are therefore reported at close, newest first. */
 static void on_appended(struct log_io *log, const struct job *job)
 {
     struct raft_io_append *req = job->req;
@@ -338,7 +347,8 @@ static void on_appended(struct log_io *log, const struct job *job)
     log_io_step(log);
 }
 
-/* One that could not be written costs nothing, for the log has all of it; but the next one waits, and the disk may be full. */
+/* A failed snapshot is not fatal because the log still has the entries. The disk may be full, so wait for a whole
+ * snapshot interval before retrying. */
 static void plan_next_snapshot(struct log_io *log, bool is_written)
 {
     struct raft *raft = log->io.data;
@@ -357,7 +367,8 @@ static void end_put(struct put *put)
     if (status == 0 && put->is_repair) end_repair(log);
     if (put->trailing > 0 && !log->is_closing) plan_next_snapshot(log, status == 0);
     core_rules_stored(&log->rules);
-    if (put->trailing == 0) (void)checked(log, "storing a snapshot", status);          /* it replaces the log; one of our own may fail */
+    /* A failure is fatal only for a snapshot from the leader, which replaces the log. */
+    if (put->trailing == 0) (void)checked(log, "storing a snapshot", status);
     free(put);
     req->cb(req, status);
     if (!log->is_closing) raft_set_snapshot_trailing(log->io.data, log->snapshot_trailing);
@@ -372,7 +383,7 @@ static void on_replaced(struct log_io *log, const struct job *job)
     end_put(put);
 }
 
-/* One mark for all of them, before the first one is told. */
+/* Records the batch's last position in the vote file. This must happen before any of its entries is acknowledged. */
 static int raise_mark(struct log_io *log, const struct job *jobs)
 {
     struct text_builder why = { 0 };
@@ -406,7 +417,7 @@ static void on_batch_written(struct work *work)
     maybe_make_spare(log);
 }
 
-/* ---- marks ---- */
+/* ---- syncing the last acknowledged position ---- */
 
 static void sync_mark(struct work *work)
 {
@@ -456,7 +467,7 @@ static int put_snapshot(struct raft_io *io, unsigned trailing, struct raft_io_sn
                                raft_io_snapshot_put_cb cb)
 {
     struct log_io *log = log_of(io);
-    if (log->is_closing) return RAFT_CANCELED;       /* one that was made aside may end after raft_close */
+    if (log->is_closing) return RAFT_CANCELED; /* A background snapshot may finish after raft_close. */
     if (log->has_failed) return RAFT_IOERR;
     log->entries_bytes = 0;
     core_rules_store(&log->rules, trailing == 0);
@@ -482,7 +493,8 @@ static void on_snapshot_read(struct work *work)
     struct log_io *log = work->log;
     const struct raft *raft = log->io.data;
     if (get->damage.length > 0 && !log->is_closing) begin_repair(log, &get->damage);
-    if (get->snapshot != NULL && get->snapshot->index < raft->log.snapshot.last_index) {       /* what follows it is not in memory any more */
+    /* This snapshot is too old to send. The entries that follow it are no longer in memory. */
+    if (get->snapshot != NULL && get->snapshot->index < raft->log.snapshot.last_index) {
         snapshot_files_free(get->snapshot);
         get->snapshot = NULL;
         get->status = RAFT_NOTFOUND;
@@ -503,7 +515,7 @@ static int get_snapshot(struct raft_io *io, struct raft_io_snapshot_get *req, ra
     return 0;
 }
 
-/* ---- work of the core in the pool ---- */
+/* ---- libraft's background tasks ---- */
 
 static void run_async(struct work *work)
 {
@@ -529,9 +541,10 @@ static int run_aside(struct raft_io *io, struct raft_io_async_work *req, raft_io
     return 0;
 }
 
-/* ---- the log ---- */
+/* ---- log, term and vote ---- */
 
-/* The core counts entries, and keeps them in memory: thousands of large ones would fill it. */
+/* Forces a snapshot once enough bytes have been appended. libraft only counts entries and keeps them in memory, so
+ * large entries could exhaust it. */
 static void count_bytes(struct log_io *log, const struct raft_entry entries[], unsigned count)
 {
     for (unsigned i = 0; i < count; i++) log->entries_bytes += entries[i].buf.len;
@@ -562,8 +575,8 @@ static int truncate_log(struct raft_io *io, raft_index index)
     return 0;
 }
 
-/* Where the disk keeps a vote for longer than the election timeout, each election would be overtaken by the next one, for ever. So the
- * timeout follows the disk; of the last two writes the faster one counts, because any disk stands still now and then. */
+/* Scales the election timeout to the disk latency. If storing a vote took longer than the timeout, no election would
+ * ever finish. The faster of the last two writes is used, to ignore occasional stalls. */
 static void fit_election_timeout(struct log_io *log, uint64_t vote_ns)
 {
     struct raft *raft = log->io.data;
@@ -618,8 +631,9 @@ static int load(struct raft_io *io, raft_term *term, raft_id *voted_for, struct 
     return 0;
 }
 
-/* ---- messages: for an error of sending the core frees an answer twice, or stops for good ---- */
+/* ---- messages ---- */
 
+/* Reports send failures asynchronously. On a synchronous error, libraft would double-free the response or shut down. */
 static void tell_unsent(struct log_io *log)
 {
     struct unsent *unsent = log->unsent;
@@ -636,10 +650,10 @@ void log_io_send(struct log_io *log, struct raft_io_send *req, const struct raft
 {
     struct raft_message copy = *message;
     req->cb = cb;
-    /* The core has no address once it no longer knows who led when the entries that it confirms came. */
+    /* The address is NULL if libraft dropped its leader while the entries being acknowledged were written. */
     bool is_silent = log->is_muted || log->has_failed || message->server_address == NULL;
     if (!is_silent && core_rules_answer(&log->rules, &copy) && log->options.send(log->options.self, req, &copy)) return;
-    if (cb == NULL) return;                          /* the request may be gone by the next tick, when others are told */
+    if (cb == NULL) return; /* Do not queue a request without a callback. It may be freed before the next tick. */
     struct unsent *unsent = mem_alloc(sizeof *unsent);
     *unsent = (struct unsent){ .req = req, .next = log->unsent };
     log->unsent = unsent;
@@ -700,8 +714,8 @@ void log_io_expire(struct log_io *log, bool is_muted)
     log->is_muted = false;
 }
 
-/* A sole voter makes itself the leader before raft_start returns: so this is the last moment to refuse a log that has lost entries. If there are
- * others, what is lost may have named them: it follows. */
+/* A sole voter becomes leader before raft_start returns, so this is the last chance to reject a log that lost entries.
+ * If other members are configured, the lost entries may have added them, and the node starts as a non-voter instead. */
 static int start(struct raft_io *io, unsigned msecs, raft_io_tick_cb tick, raft_io_recv_cb recv)
 {
     struct log_io *log = log_of(io);
@@ -768,7 +782,7 @@ static void on_handle_closed(uv_handle_t *handle)
     log->on_closed(&log->io);
 }
 
-/* Once nothing is on its way to the disk or back. */
+/* Finishes closing once no background task is in flight. */
 static void end_if_idle(struct log_io *log)
 {
     if (!log->is_closing || log->is_ending || log->works > 0) return;

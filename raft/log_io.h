@@ -1,15 +1,18 @@
-/* The `struct raft_io` that the core of libraft gets, on our own store. Its contract with the disk:
- *  - appends are told strictly in order, each after all before it are on disk; nothing is cancelled;
- *  - one batch at a time is written, by a thread of libuv's pool: everything that waits meanwhile becomes the next one, one write and one flush;
- *  - what fails says so, and everything behind it fails too.
- * And what the core of libraft 0.15.0 leaves to its caller:
- *  - a failed disk operation is final: nothing passes afterwards, and the owner is told once (the core would go on);
- *  - time is ours: it may be moved forward, which makes an election due at once;
- *  - after everything that may have changed the core's state the owner is called, outside of the core;
- *  - sending never fails: the core would free the same memory twice, or stop;
- *  - the rules of Raft that the core breaks are kept (core_rules.h);
- *  - the election timeout is never shorter than the disk needs to keep votes;
- *  - a tick that comes late is skipped once, so that messages which waited meanwhile are read before anybody is given up. */
+/* Implements libraft's `struct raft_io` on top of log_store. All functions and callbacks run on the loop thread.
+ *
+ * Storage guarantees:
+ * - Appends complete in order, each after all earlier ones are on disk. They are never cancelled.
+ * - The libuv thread pool writes one batch at a time. Appends queued in the meantime form the next batch.
+ * - If a write fails, all later writes fail too. No more messages are sent or received, and the owner is notified once.
+ *   libraft itself would continue.
+ *
+ * Additions to libraft 0.15.0:
+ * - The clock can be advanced to start an election immediately.
+ * - The owner is notified after every call that may have changed libraft's state.
+ * - Sending never fails synchronously, because libraft would double-free memory or shut down.
+ * - The rules in core_rules.h are enforced.
+ * - The election timeout is extended if the disk is too slow to store votes in time.
+ * - The first late tick is skipped, so that queued messages are read before a peer times out. */
 #pragma once
 
 #include <raft.h>
@@ -21,51 +24,55 @@
 
 struct log_io;
 
-struct log_io_options {                  /* the functions may be NULL, but for send */
+struct log_io_options { /* All callbacks except `send` and `on_damage` may be NULL. */
     uv_loop_t *loop;                     /* borrowed */
     const char *directory;               /* borrowed for the call */
-    bool is_new;                         /* an empty directory is a beginning, not a loss */
-    bool has_others;                     /* other members are known, though a damaged log may name only this node */
-    uint64_t file_bytes;                 /* of a file of the log; 0: LOG_FILE_BYTES */
-    uint32_t check_ms;                   /* between two closed files or snapshots that are read once more */
+    bool is_new; /* An empty directory is expected and does not indicate data loss. */
+    bool has_others; /* Other members are configured, even if a damaged log lists only this node. */
+    uint64_t file_bytes; /* Segment size, or 0 for LOG_FILE_BYTES. */
+    uint32_t check_ms; /* Interval between background checks of closed segments and snapshots. */
     uint64_t seed;
     void *self;
-    /* req->cb runs later, never in this call; false: it cannot be sent, and is not told. */
+    /* Sends a message and calls req->cb after this call has returned. Returns false if sending is impossible, in which
+     * case it does not call req->cb. */
     bool (*send)(void *self, struct raft_io_send *req, const struct raft_message *message);
-    /* Before the core sees a message; true: the owner has dealt with it (then it has no payload). */
+    /* Called before libraft handles a message. Return true to consume the message, which must then have no payload. */
     bool (*on_message)(void *self, const struct raft_message *message);
-    void (*on_step)(void *self);         /* the core may have changed; called outside of it */
-    void (*on_fail)(void *self);         /* once; log_io_failure says what */
-    void (*on_written)(void *self, double seconds);      /* log entries are on disk, so long after they were handed over */
-    /* The next file of the log cannot be made: the disk is full or fails, while there is still room in the present one. `why` NULL: it can
-     * again. */
+    void (*on_step)(void *self); /* Called after libraft returns and its state may have changed. */
+    void (*on_fail)(void *self); /* Called once, on a fatal error. See log_io_failure for the message. */
+    /* Reports the latency of an append, from submission until the entries are on disk. */
+    void (*on_written)(void *self, double seconds);
+    /* Called when the next segment or a snapshot cannot be written because the disk is full or failing. The active
+     * segment is still usable. Called with a NULL `why` when preallocation succeeds again. */
     void (*on_scarce)(void *self, const char *why);
-    /* Such a file is damaged, says `what`. The next entry that is applied makes a snapshot that does without it; NULL: then all is sound again. */
+    /* Called when a segment or snapshot is found damaged. The next applied entry triggers a snapshot that replaces the
+     * file. Called with NULL once the repair is verified. */
     void (*on_damage)(void *self, const char *what);
 };
 
-/* ERR_IO with a sentence. */
+/* Returns 0, or ERR_IO with a message in *why. Free *out with log_io_free. */
 MUST_CHECK int log_io_open(struct log_io **out, const struct log_io_options *options, struct text_builder *why);
-struct raft_io *log_io_of_core(struct log_io *log);          /* for raft_init; borrowed until closed */
-/* What has come from another member. Takes the payload. */
+/* Returns the interface to pass to raft_init. It is owned by `log`. */
+struct raft_io *log_io_of_core(struct log_io *log);
+/* Delivers a message from another member and takes ownership of its payload. */
 void log_io_receive(struct log_io *log, struct raft_message *message);
-/* As the core sends. */
+/* Sends a message through the same path as libraft's own messages. */
 void log_io_send(struct log_io *log, struct raft_io_send *req, const struct raft_message *message, raft_io_send_cb cb);
-/* Moves time forward by more than any election timeout and ticks: a follower becomes a candidate, a candidate starts over.
- * Muted: nothing is sent meanwhile, the node only stops believing in its leader and will grant votes. */
+/* Advances the clock past the election timeout and ticks libraft, which starts an election. With `is_muted`, no vote
+ * requests are sent. The node then only drops its leader, which allows it to grant votes. */
 void log_io_expire(struct log_io *log, bool is_muted);
-void log_io_step(struct log_io *log);                        /* after the core was changed from outside */
+void log_io_step(struct log_io *log); /* Runs the on_step callback. Call after changing libraft's state directly. */
 bool log_io_may_elect(struct log_io *log);
-bool log_io_is_late(const struct log_io *log);               /* the loop was not served for a while */
-/* It has never voted, nor followed anybody: it may begin a group. Once the core is initialised. */
+bool log_io_is_late(const struct log_io *log); /* True if the last tick was late because the loop stalled. */
+/* True if this node has never voted or followed a leader, so it may bootstrap a cluster. Valid after raft_init. */
 bool log_io_is_blank(const struct log_io *log);
-/* From on_damage to on_damage. */
+/* True from the detection of a damaged file until its repair is verified. */
 bool log_io_is_damaged(const struct log_io *log);
-/* What was found damaged at the start; nothing is appended if all was sound. false: it has lost what it had acknowledged, and does not vote until
- * it has that again. */
+/* Appends a description of any damage found at startup. Returns false if acknowledged entries were lost. The node does
+ * not vote until it has received them again. */
 bool log_io_explain(const struct log_io *log, struct text_builder *out);
-/* Nothing passes any more, because of `what`, unless it has failed before. */
+/* Stops all further appends and messages. Only the first failure reason is recorded. */
 void log_io_fail(struct log_io *log, const char *what);
-const char *log_io_failure(const struct log_io *log);        /* a sentence; "" while nothing has failed */
-/* After the core was closed (or never initialised). NULL is fine. */
+const char *log_io_failure(const struct log_io *log); /* Returns the failure message, or "" if there is none. */
+/* Call after libraft is closed, or if it was never initialized. Accepts NULL. */
 void log_io_free(struct log_io *log);

@@ -25,8 +25,8 @@ int log_store_open(struct log_store *s, const struct disk *disk, uint64_t node, 
     if (rc == ERR_NOT_FOUND) {
         int listed = disk->each(disk->self, on_any_name, &has_files);
         if (listed != 0) return disk_error(why, "list", "the log", listed);
-        if (has_files) text_append_cstr(why, "the file vote is missing: what this node has promised cannot be known");
-        else if (use != LOG_STORE_NEW) text_append_cstr(why, "the log is gone or incomplete, although this node has voted and acknowledged with it");
+        if (has_files) text_append_cstr(why, "the file vote is missing, so this node's earlier votes are unknown");
+        else if (use != LOG_STORE_NEW) text_append_cstr(why, "the log is missing or incomplete, although this node has already used it");
         rc = has_files || use != LOG_STORE_NEW ? ERR_CORRUPT : vote_file_make(&s->vote, disk, node, why);
     }
     if (rc == 0) log_files_init(&s->log, disk, s->vote.vote.node, seed);
@@ -43,7 +43,7 @@ void log_store_close(struct log_store *s)
     *s = (struct log_store){ 0 };
 }
 
-/* ---- counting what is handed over ---- */
+/* ---- position tracking ---- */
 
 static void add_run(struct log_store *s, struct log_position at)
 {
@@ -82,7 +82,8 @@ void log_store_replace(struct log_store *s, struct log_position snapshot)
 
 /* ---- loading ---- */
 
-/* The log must reach back to the snapshot, and agree with it; else it begins behind it. */
+/* Discards the loaded entries unless they connect to the snapshot and match its term. The log then restarts after the
+ * snapshot. */
 static void align(struct log_store *s, struct log_content *content, struct log_position snapshot)
 {
     bool has_it = snapshot.index >= content->before.index && log_content_at(content, snapshot.index).term == snapshot.term;
@@ -116,7 +117,7 @@ int log_store_load(struct log_store *s, struct log_loaded *out, struct text_buil
     }
     s->next_index = s->last.index + 1;
     if (log_store_is_behind(s) && s->complaint.length == 0) log_files_say_missing(&s->log, has_gap, &s->complaint);
-    if (s->last.term > s->vote.vote.term) {          /* so its vote of that term counts as given */
+    if (s->last.term > s->vote.vote.term) { /* Assume that this node has already voted in the log's last term. */
         disk_complain(&s->complaint, "vote", "is older than the log");
         rc = vote_file_set(&s->vote, s->last.term, s->vote.vote.node, why);
     }
@@ -138,12 +139,12 @@ void log_store_explain(const struct log_store *s, struct text_builder *out)
                        s->acknowledged.term, s->acknowledged.index, text_builder_cstr(&s->complaint));
 }
 
-/* The term comes last: without it the store counts as unused, and is begun anew. */
+/* The term is written last. After a crash before that point, the store counts as unused and is bootstrapped again. */
 int log_store_begin(struct log_store *s, const struct raft_configuration *founders, struct text_builder *why)
 {
     struct bytes_buffer encoded = { 0 };
     if (s->vote.vote.term != 0) {
-        text_append_cstr(why, "the log was begun before");
+        text_append_cstr(why, "the log is already initialized");
         return ERR_EXISTS;
     }
     configuration_encode(&encoded, founders);
@@ -153,7 +154,7 @@ int log_store_begin(struct log_store *s, const struct raft_configuration *founde
     if (rc == 0) rc = vote_file_raise_mark(&s->vote, (struct log_position){ .term = 1, .index = 1 }, why);
     if (rc == 0) rc = vote_file_set(&s->vote, 1, 0, why);
     bytes_buffer_free(&encoded);
-    /* Loading finds what was written. */
+    /* Reset the in-memory segment list. log_store_load reads the new segment from disk. */
     struct log_files fresh;
     log_files_init(&fresh, s->disk, s->log.node, rng_next(&s->log.rng));
     fresh.size = s->log.size;

@@ -1,5 +1,8 @@
-/* What a voter keeps on disk, as one: its votes (vote_file), its log (log_files) and snapshots (snapshot_files); what a start finds, and
- * whether that is all that this node ever acknowledged. Synchronous; who has threads gives `log` to the one that writes. */
+/* A node's persistent Raft state: the vote file, the log segments and the snapshots. This module loads them at startup
+ * and detects the loss of acknowledged entries.
+ *
+ * All calls are synchronous and not thread-safe, but the caller may lend the `log` field to a writer thread. Functions
+ * that fail append a message to *why. */
 #pragma once
 
 #include <raft.h>
@@ -8,47 +11,51 @@
 #include "raft/snapshot_files.h"
 #include "raft/vote_file.h"
 
-struct log_store {                       /* zeroed is closed */
+struct log_store { /* A zeroed struct is closed. */
     const struct disk *disk;             /* borrowed */
     struct vote_file vote;
     struct log_files log;
-    struct log_position *runs;           /* where each term begins in the log; the first one may be the entry before it */
+    /* First position of each term in the log. runs[0] may be the position that precedes the log. */
+    struct log_position *runs;
     size_t runs_count;
-    uint64_t next_index;                 /* of the next entry that is handed over */
-    struct log_position last;            /* on disk */
-    struct log_position acknowledged;    /* before this start */
-    struct text_builder complaint;       /* what was found damaged */
+    uint64_t next_index; /* Index of the next entry to be appended. */
+    struct log_position last; /* Last entry on disk. */
+    struct log_position acknowledged; /* Last entry acknowledged before this process started. */
+    struct text_builder complaint; /* Damage found while loading. */
 };
 
-enum log_store_use { LOG_STORE_USED, LOG_STORE_NEW /* an empty folder is a beginning, not a loss */, LOG_STORE_TO_READ /* whosever it is */ };
-/* ERR_CORRUPT, ERR_CONFLICT, ERR_IO. */
+enum log_store_use { LOG_STORE_USED, LOG_STORE_NEW /* the directory may be empty */, LOG_STORE_TO_READ /* read the store of any node */ };
+/* Opens or creates the vote file. Returns 0, ERR_CORRUPT, ERR_CONFLICT or ERR_IO. */
 MUST_CHECK int log_store_open(struct log_store *store, const struct disk *disk, uint64_t node, uint64_t seed, enum log_store_use use,
                               struct text_builder *why);
 void log_store_close(struct log_store *store);
 
-struct log_loaded {                      /* all of it libraft's from then on */
+struct log_loaded { /* Result of log_store_load. Ownership of the memory passes to libraft. */
     raft_term term;
     raft_id vote;
-    struct raft_snapshot *snapshot;      /* NULL: none */
+    struct raft_snapshot *snapshot; /* NULL if there is no snapshot. */
     raft_index start_index;
     struct raft_entry *entries;
     size_t entries_count;
 };
-/* Once, before anything is written. ERR_IO. */
+/* Loads the snapshot and the log. Call once, before any write. Returns 0 or ERR_IO. */
 MUST_CHECK int log_store_load(struct log_store *store, struct log_loaded *out, struct text_builder *why);
-/* Entries that this node has acknowledged are gone: it must neither vote nor lead until it has them again, because a majority that it
- * was part of may no longer be one. */
+/* True if entries that this node acknowledged are missing. They may no longer be stored on a majority, so the node must
+ * not vote or lead until it has received them again. */
 static inline bool log_store_is_behind(const struct log_store *store)
 {
     return log_position_is_before(store->last, store->acknowledged);
 }
-/* "the log ends at 2.303, but 2.322 was acknowledged (log-000000000003 is damaged at byte 168)": terms and indexes. */
+/* Describes the lost entries, with positions written as TERM.INDEX. For example: "the log ends at 2.303, but 2.322 was
+ * acknowledged (log-000000000003 is damaged at byte 168)". */
 void log_store_explain(const struct log_store *store, struct text_builder *out);
 
-/* Entry 1 and term 1, on disk when it returns. ERR_EXISTS: the store was used before. ERR_IO. */
+/* Durably writes the initial configuration as entry 1 of term 1. Returns 0, ERR_IO, or ERR_EXISTS if the store was
+ * already used. */
 MUST_CHECK int log_store_begin(struct log_store *store, const struct raft_configuration *founders, struct text_builder *why);
 
-/* What libraft hands over, counted: the entry before `entries`. */
+/* Assigns log positions to `entries` without writing them. Returns the position that precedes them. */
 struct log_position log_store_take(struct log_store *store, const struct raft_entry *entries, unsigned count);
 void log_store_truncate(struct log_store *store, uint64_t index);
-void log_store_replace(struct log_store *store, struct log_position snapshot);               /* its entries make the whole log */
+/* Resets position tracking after a snapshot has replaced the whole log. */
+void log_store_replace(struct log_store *store, struct log_position snapshot);

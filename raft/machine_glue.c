@@ -36,7 +36,7 @@ static int glue_apply(struct raft_fsm *fsm, const struct raft_buffer *buffer, vo
     struct bytes command;
     if (glue->failure != 0 || machine_glue_decode(buffer, &command) != 0) {
         if (glue->failure == 0) glue->failure = ERR_CORRUPT;
-        return RAFT_CORRUPT;             /* applies nothing behind it */
+        return RAFT_CORRUPT; /* No later entry is applied either. */
     }
     uint64_t started_ns = clock_monotonic_ns();
     glue->applied_index = glue->raft->last_applied + 1;
@@ -70,7 +70,7 @@ static int glue_snapshot(struct raft_fsm *fsm, struct raft_buffer *buffers[], un
     return 0;
 }
 
-/* On the loop itself only where the system had no room for a copy, or the last one died. */
+/* Starts a snapshot in a forked child. Falls back to the loop thread if the fork fails or the previous child died. */
 static int glue_snapshot_begin(struct raft_fsm *fsm, struct raft_buffer *buffers[], unsigned *n)
 {
     struct machine_glue *glue = container_of(fsm, struct machine_glue, fsm);
@@ -79,19 +79,19 @@ static int glue_snapshot_begin(struct raft_fsm *fsm, struct raft_buffer *buffers
     return glue_snapshot(fsm, buffers, n);
 }
 
-/* In a thread of libuv's pool. libraft drops what failed and begins again at the next entry. */
+/* Collects the child's snapshot. Runs in the thread pool. After a failure, libraft retries at the next entry. */
 static int glue_snapshot_finish(struct raft_fsm *fsm, struct raft_buffer *buffers[], unsigned *n)
 {
     struct machine_glue *glue = container_of(fsm, struct machine_glue, fsm);
     struct bytes_buffer content;
-    if (glue->copy.process == 0) return 0;            /* it is there already */
+    if (glue->copy.process == 0) return 0; /* The snapshot was already taken on the loop thread. */
     glue->has_copy_died = process_copy_finish(&glue->copy, &content) != 0;
     if (glue->has_copy_died) return RAFT_IOERR;
     hand_over(&content, buffers, n);
     return 0;
 }
 
-/* On success the buffer is ours, otherwise it stays libraft's. */
+/* Takes ownership of the buffer only on success. */
 static int glue_restore(struct raft_fsm *fsm, struct raft_buffer *buffer)
 {
     struct machine_glue *glue = container_of(fsm, struct machine_glue, fsm);

@@ -1,5 +1,8 @@
-/* raft_fsm of libraft <-> replog_machine. libraft 0.15.0 does not tell the index of what it applies: it is one above last_applied. An entry
- * is the length of the command (8 bytes, little endian), the command, and zeros up to a multiple of 8. */
+/* Adapts a replog_machine to libraft's raft_fsm. Call these functions on the loop thread.
+ *
+ * An entry consists of the command length (8 bytes, little-endian), the command, and zero padding to a multiple of 8
+ * bytes. libraft 0.15.0 does not pass the index of the entry that it applies, so the index is computed as last_applied
+ * + 1. */
 #pragma once
 
 #include <raft.h>
@@ -9,19 +12,19 @@
 
 struct machine_glue {
     struct raft_fsm fsm;
-    const struct raft *raft;             /* borrowed; may be set after machine_glue_init, but before it starts */
+    const struct raft *raft; /* Borrowed. Must be initialized before raft_start. */
     struct replog_machine machine;
-    uint64_t applied_index;              /* of the last command applied or snapshot restored */
+    uint64_t applied_index; /* Index of the last applied command. */
     struct process_copy copy;
     bool has_copy_died;
-    int failure;                         /* of an entry, snapshot or restore; 0 or an enum err */
+    int failure; /* 0, or the error from decoding an entry or from taking or restoring a snapshot. */
     const struct replog_observer *observer;                    /* borrowed */
 };
 
 void machine_glue_init(struct machine_glue *glue, const struct raft *raft, const struct replog_machine *machine, const struct replog_observer *observer);
-/* An entry for raft_apply; out->base is of raft_malloc. */
+/* Encodes a command for raft_apply. out->base is allocated with raft_malloc. */
 void machine_glue_encode(struct bytes command, struct raft_buffer *out);
-/* Extracts the command, which points into the entry. ERR_CORRUPT. */
+/* Extracts the command, which points into the entry. Returns 0 or ERR_CORRUPT. */
 MUST_CHECK int machine_glue_decode(const struct raft_buffer *entry, struct bytes *command);
-/* The machine's own result out of the pointer that raft_apply_cb gets. */
+/* Converts the `result` pointer passed to raft_apply_cb into the state machine's result code. */
 int machine_glue_result(void *result);

@@ -4,17 +4,18 @@
 
 #include "common/base/err.h"
 
-#define INDEX_MAX (UINT64_MAX >> 2)      /* nobody gets there honestly; keeps sums from wrapping */
-#define CONFIGURATION_FORMAT 1u          /* of the core: format, count, then of each server id, address, 0, role */
+#define INDEX_MAX (UINT64_MAX >> 2) /* Far above any real term or index. Prevents overflow in sums. */
+/* libraft's encoding is a format byte and a count, then each server's id, NUL-terminated address and role. */
+#define CONFIGURATION_FORMAT 1u
 
-struct head {                            /* of every message; what a to d are depends on the type */
+struct head { /* Header of every message. The meaning of a, b, c and d depends on the type. */
     uint8_t type, flags;
     uint16_t unused;
-    uint32_t count;                      /* entries, or bytes of the configuration */
+    uint32_t count; /* Number of entries, or size of the configuration in bytes. */
     uint64_t a, b, c, d;
 };
 
-struct entry_head {                      /* of all entries, then come their payloads */
+struct entry_head { /* All entry headers of a message come first, followed by all payloads. */
     uint64_t term;
     uint32_t length, type;
 };
@@ -121,7 +122,7 @@ void message_encode(struct bytes_buffer *out, const struct raft_message *message
 
 /* ---- decoding ---- */
 
-/* Terms never fall in a log, and a change of members must be readable: the core does not look. */
+/* Checks that terms never decrease and that configuration entries can be decoded. libraft checks neither. */
 static bool is_entry_sound(const struct entry_head *head, raft_term term_before, raft_term term_of_leader, struct bytes *payloads)
 {
     struct bytes payload;
@@ -147,7 +148,8 @@ static int decode_entries(struct raft_append_entries *m, struct bytes in)
     }
     if (payloads.length != 0) return ERR_PROTOCOL;
     m->entries = raft_calloc(m->n_entries, sizeof *m->entries);
-    uint8_t *batch = raft_malloc(in.length + 1);     /* the core wants one, even if all are empty */
+    /* libraft requires a batch allocation even if all entries are empty. */
+    uint8_t *batch = raft_malloc(in.length + 1);
     INVARIANT(m->entries != NULL && batch != NULL);
     if (in.length > 0) memcpy(batch, in.data, in.length);
     for (size_t i = 0, used = 0; bytes_take(&heads, &head, sizeof head); used += head.length, i++)
@@ -202,7 +204,8 @@ int message_decode(struct raft_message *out, struct bytes in)
 {
     struct head head;
     if (!bytes_take(&in, &head, sizeof head)) return ERR_PROTOCOL;
-    bool has_term = head.a > 0 || head.type == RAFT_IO_REQUEST_VOTE_RESULT;      /* of term 0 it is a ping: replog_peers.c */
+    /* A vote result with term 0 is a ping (see replog_peers.c). */
+    bool has_term = head.a > 0 || head.type == RAFT_IO_REQUEST_VOTE_RESULT;
     if (!has_term || head.a > INDEX_MAX || head.b > INDEX_MAX || head.c > INDEX_MAX || head.d > INDEX_MAX) return ERR_PROTOCOL;
     out->type = head.type;
     if (head.type == RAFT_IO_APPEND_ENTRIES) return decode_append_entries(&out->append_entries, &head, in);

@@ -1,5 +1,5 @@
-/* Messages of Raft and configurations as bytes: on the wire between coordinators, the latter also in snapshots. Decoding checks every
- * bound and every rule that the core of libraft takes for granted: its own decoders believe what they read. */
+/* Binary encoding of Raft messages and configurations, used on the wire and in snapshots. libraft trusts its input, so
+ * the decoders check all bounds and all invariants that libraft assumes. Safe on any thread. */
 #pragma once
 
 #include <raft.h>
@@ -8,15 +8,19 @@
 #include "common/base/bytes.h"
 #include "common/base/macros.h"
 
-/* Of an AppendEntries only the entries [from, to): then it says of the commit index no more than these entries prove. */
+/* Appends an encoded message. For AppendEntries, encodes only the entries [from, to) and caps the commit index at the
+ * last of them. */
 void message_encode(struct bytes_buffer *out, const struct raft_message *message, unsigned from, unsigned to);
-/* Of a snapshot everything but its data, which follows. */
+/* Encodes an InstallSnapshot message without the snapshot data, which the caller sends next. */
 void message_encode_snapshot_head(struct bytes_buffer *out, const struct raft_install_snapshot *snapshot);
-/* The caller owns the payload, which is raft_malloc'ed: message_free_payload, or the core. ERR_PROTOCOL: nothing was allocated. */
+/* Decodes a message. Free the payload with message_free_payload, or pass it to libraft. Returns 0, or ERR_PROTOCOL with
+ * nothing allocated. */
 MUST_CHECK int message_decode(struct raft_message *out, struct bytes in);
 void message_free_payload(struct raft_message *message);
 
-struct raft_configuration configuration_of_one(raft_id voter, const char *address);          /* for raft_configuration_close */
+/* Returns a configuration with a single voter. Free it with raft_configuration_close. */
+struct raft_configuration configuration_of_one(raft_id voter, const char *address);
 void configuration_encode(struct bytes_buffer *out, const struct raft_configuration *configuration);
-/* Of exactly these bytes, or followed by less than 8 bytes of padding, as in entries of the core. ERR_PROTOCOL. */
+/* Decodes a configuration. Up to 7 trailing bytes are allowed because libraft pads its entries. Returns 0 or
+ * ERR_PROTOCOL. */
 MUST_CHECK int configuration_decode(struct raft_configuration *out, struct bytes in);

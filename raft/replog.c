@@ -1,5 +1,5 @@
-/* The replicated log: opening, closing, and what is told to its owner. Everything of libraft runs inside callbacks that log_io
- * brackets; the owner's callbacks run after them, so the owner may call anything from anywhere. */
+/* Opens and closes the replicated log and notifies its owner of changes. Notifications run after libraft has returned,
+ * so they may call any replog function. */
 #include "raft/replog.h"
 
 #include <openssl/crypto.h>
@@ -11,15 +11,16 @@
 #include "raft/message_codec.h"
 #include "raft/replog_internal.h"
 
-#define CHECK_MS 600000u                 /* 8 MiB each time; a log of usual size is read whole within hours */
+#define CHECK_MS 600000u /* Each check reads one 8 MiB segment, so a typical log is verified within hours. */
 #define PING_MS_MIN 50u
 #define PING_MS_MAX 500u
-#define POOL_THREADS "8"                 /* of libuv: a batch must not wait for a name server, a snapshot and a new file, each in a thread of its own */
+/* Size of the libuv thread pool. Log writes must not queue behind DNS lookups, snapshots or preallocation. */
+#define POOL_THREADS "8"
 
 /* ---- roles ---- */
 
-/* What is acknowledged must be on a majority of the members that were named, from the first write on. All of them are waited for a little
- * longer, since the group could not lose one before. */
+/* Ends the bootstrap phase once enough initial members are voters. Even the first write must be stored on a majority of
+ * them. Wait up to one election timeout for all of them, because a bare majority cannot tolerate a failure. */
 static void look_for_founders(struct replog *log)
 {
     unsigned voters = core_rules_voters(&log->raft);
@@ -51,7 +52,7 @@ static uint32_t current_leader(const struct replog *log)
     return current_role(log) == REPLOG_LEADER ? log->id : transport_number(core_rules_leader(&log->raft));
 }
 
-/* libraft 0.15.0 does not commit an entry of its own when it becomes leader: entries of former terms would stay uncommitted. */
+/* A new leader appends a barrier to commit the entries of earlier terms. libraft 0.15.0 does not do this itself. */
 static void on_leader_barrier(struct raft_barrier *req, int status)
 {
     struct replog *log = container_of(req, struct replog, barrier);
@@ -63,7 +64,7 @@ static void maybe_start_barrier(struct replog *log)
 {
     bool is_new_leader = log->raft.state == RAFT_LEADER && log->barrier_term != log->raft.current_term;
     if (!is_new_leader || log->is_barrier_pending || log->raft.transfer != NULL) return;
-    if (raft_barrier(&log->raft, &log->barrier, on_leader_barrier) != 0) return;     /* tried again after the next step */
+    if (raft_barrier(&log->raft, &log->barrier, on_leader_barrier) != 0) return; /* Retried on the next step. */
     log->is_barrier_pending = true;
     log->barrier_term = log->raft.current_term;
 }
@@ -96,7 +97,8 @@ static uint64_t applied_index(const struct replog *log)
     return log->glue.applied_index > core ? log->glue.applied_index : core;
 }
 
-/* A leader knows what is committed only once an entry of its own term is (Raft, section 6.4), so that must be applied, too. */
+/* A leader's commit index is reliable only after it has committed an entry of its own term (Ongaro's dissertation,
+ * section 6.4). This node must have applied such an entry. */
 static bool has_caught_up(const struct replog *log)
 {
     uint64_t applied = log->raft.last_applied;
@@ -105,7 +107,7 @@ static bool has_caught_up(const struct replog *log)
            core_rules_term_of(&log->raft, applied) == log->raft.current_term;
 }
 
-/* ---- after each step ---- */
+/* ---- processing after each call into libraft ---- */
 
 void replog_fail(struct replog *log, const char *what)
 {
@@ -119,7 +121,7 @@ static void notice_failure(struct replog *log)
 {
     if (log->is_fatal || log->is_closing || !log->is_started) return;
     if (log->glue.failure != 0) {
-        replog_fail(log, "the state machine and the log do not fit: an entry or a snapshot is unreadable");
+        replog_fail(log, "the state machine cannot read a log entry or snapshot");
     } else if (log->raft.state == RAFT_UNAVAILABLE) {
         replog_fail(log, log->raft.errmsg[0] != '\0' ? log->raft.errmsg : "the Raft core stopped after an error");
     }
@@ -130,7 +132,7 @@ static void tell_fatal(struct replog *log)
     if (log->is_fatal_told) return;
     log->is_fatal_told = true;
     OWNED(text_builder) what = { 0 };
-    text_append_format(&what, "the log in %s cannot go on: %s", log->directory.path, log_io_failure(log->io));
+    text_append_format(&what, "the log in %s has failed: %s", log->directory.path, log_io_failure(log->io));
     if (log->on_fatal == NULL) panic_at(__FILE__, __LINE__, text_builder_cstr(&what));
     log->on_fatal(log->self, text_builder_cstr(&what));
 }
@@ -197,7 +199,7 @@ static void on_ping_timer(uv_timer_t *timer)
     replog_members_step(log);
 }
 
-/* ---- callbacks of the parts below ---- */
+/* ---- storage callbacks ---- */
 
 static void on_io_failed(void *self)
 {
@@ -227,8 +229,8 @@ static int check_options(const struct replog_options *o, struct text_builder *wh
     const char *wrong = NULL;
     if (o->id == 0 || !has_self) wrong = "this node's id is not among the Raft peers";
     else if (o->peers_count > LIMIT_RAFT_NODES_MAX) wrong = "too many Raft peers";
-    else if (o->peers_count > 1 && o->bind == NULL) wrong = "a group of several nodes needs an address to listen on";
-    else if (o->keys_count == 0 || o->keys_count > REPLOG_KEYS_MAX) wrong = "a group needs a key";
+    else if (o->peers_count > 1 && o->bind == NULL) wrong = "a Raft cluster with several nodes needs an address to listen on";
+    else if (o->keys_count == 0 || o->keys_count > REPLOG_KEYS_MAX) wrong = "a Raft cluster needs a key";
     else if (o->heartbeat_ms == 0 || o->election_ms < 3 * o->heartbeat_ms) wrong = "the election timeout must be at least three heartbeats";
     else if (o->election_ms > 3600u * 1000u) wrong = "the election timeout is over an hour";
     if (wrong == NULL) return 0;
@@ -268,8 +270,8 @@ static bool on_send(void *self, struct raft_io_send *req, const struct raft_mess
     return transport != NULL;
 }
 
-/* The core answers the heartbeats of a leader whose snapshot is still on its way with a refusal, which would make the leader begin it anew:
- * so that refusal is made one that the core takes for old. And while parts go out, the snapshot has not timed out. */
+/* A follower rejects heartbeats while it receives a snapshot, which would make libraft restart the transfer. Alter the
+ * rejection so that libraft ignores it as stale. Also reset the snapshot timeout while chunks are being sent. */
 static void keep_sending_snapshot(struct replog *log, struct raft_message *message)
 {
     struct raft *raft = &log->raft;
@@ -294,7 +296,7 @@ static void on_refused(void *self, raft_id peer, const char *why)
     log_event(EVENT_PEER_REFUSES, "peer=%u cause=%s", transport_number(peer), log_quote(why));
 }
 
-/* There is still room in the present file of the log: time for another member to lead. */
+/* Transfers leadership when the disk is full or failing, while the active segment still has space. */
 static void on_scarce(void *self, const char *why)
 {
     struct replog *log = self;
@@ -303,13 +305,14 @@ static void on_scarce(void *self, const char *why)
     if (why != NULL && replog_leads(log) && log->raft.configuration.n > 1) replog_transfer(log, 0, log->election_ms, NULL, NULL);
 }
 
-/* Nothing is lost: see log_io.h. */
+/* Logs damage found at run time, and its repair. No data is lost (see log_io.h). */
 static void on_damage(void *self, const char *what)
 {
     struct replog *log = self;
     if (what == NULL) log_event(EVENT_LOG_REPAIRED, "directory=%s", log_quote(log->directory.log_path));
     else log_event(EVENT_LOG_DAMAGED, "directory=%s damage=%s votes=true", log_quote(log->directory.log_path), log_quote(what));
-    if (what != NULL && replog_leads(log)) (void)!replog_barrier(log, log->election_ms, NULL, NULL);       /* snapshots are made behind an entry */
+    /* Append an entry to trigger the snapshot that repairs the damage. */
+    if (what != NULL && replog_leads(log)) (void)!replog_barrier(log, log->election_ms, NULL, NULL);
 }
 
 static void open_transport(struct replog *log, const struct replog_options *o)
@@ -351,7 +354,7 @@ static int open_core(struct replog *log, const struct replog_options *o, struct 
     rc = raft_init(&log->raft, log_io_of_core(log->io), &log->glue.fsm, log->directory.node, own_address(o));
     if (rc != 0) {
         text_append_format(why, "the log in %s cannot be opened: %s", log->directory.path, log->raft.io->errmsg);
-        if (rc == RAFT_CORRUPT && io.has_others) text_append_cstr(why, "; empty the directory, and this coordinator gets all from the others");
+        if (rc == RAFT_CORRUPT && io.has_others) text_append_cstr(why, "; empty the directory so that this coordinator can copy the log from the other members");
         return rc == RAFT_CORRUPT || rc == RAFT_MALFORMED ? ERR_CORRUPT : ERR_IO;
     }
     raft_set_election_timeout(&log->raft, o->election_ms);
@@ -364,13 +367,13 @@ static int open_core(struct replog *log, const struct replog_options *o, struct 
     return 0;
 }
 
-/* A group of one, into which the others are taken. */
+/* Bootstraps a single-node cluster. The other initial members are added afterwards. */
 static int begin_group(struct replog *log, struct text_builder *why)
 {
     struct raft_configuration configuration = configuration_of_one(log->directory.node, log->raft.address);
     int rc = raft_bootstrap(&log->raft, &configuration);
     raft_configuration_close(&configuration);
-    if (rc != 0) text_append_format(why, "the log in %s cannot be begun: %s", log->directory.path, log->raft.io->errmsg);
+    if (rc != 0) text_append_format(why, "the log in %s cannot be initialized: %s", log->directory.path, log->raft.io->errmsg);
     for (uint32_t number = 1; number <= LIMIT_RAFT_NODES_MAX; number++) log->founders += log->wanted[number].is_wanted;
     return rc == 0 ? 0 : ERR_IO;
 }
@@ -382,12 +385,12 @@ static int start(struct replog *log, struct text_builder *why)
     rc = raft_start(&log->raft);
     if (rc == 0 && !log->is_fatal) return 0;
     const char *detail = log->raft.io->errmsg[0] != '\0' ? log->raft.io->errmsg : raft_strerror(rc);
-    if (log->glue.failure != 0) detail = "its snapshot is not one of this state machine";
-    text_append_format(why, "the log in %s is damaged and must not vote: %s", log->directory.path, detail);
+    if (log->glue.failure != 0) detail = "its snapshot is incompatible with this state machine";
+    text_append_format(why, "the log in %s is damaged and cannot be used: %s", log->directory.path, detail);
     return rc == RAFT_CORRUPT || rc == RAFT_MALFORMED || log->glue.failure != 0 ? ERR_CORRUPT : ERR_IO;
 }
 
-/* What this node had acknowledged, and is gone, comes from the others; until then it must not vote. */
+/* Logs any damage found at startup, and whether the node may vote before it has caught up. */
 static void tell_damage(struct replog *log)
 {
     OWNED(text_builder) what = { 0 };
@@ -407,7 +410,8 @@ static void start_timers(struct replog *log)
     replog_arm(log, uv_now(log->loop));
 }
 
-/* The core starts: in a group of its own, in the one that it knows, or without any until it is taken into one. */
+/* Starts libraft with a new cluster if `should_bootstrap` is set, and otherwise with the stored configuration. A node
+ * without a configuration waits to be added. */
 static int start_core(struct replog *log, bool is_beginning, struct text_builder *why)
 {
     int rc = is_beginning ? begin_group(log, why) : 0;
@@ -419,7 +423,7 @@ static int start_core(struct replog *log, bool is_beginning, struct text_builder
     return log->raft.configuration.n > 1 ? replog_listen(log, why) : 0;
 }
 
-/* Only the first of the members that were named begins a group, so that there are never two. */
+/* Only the initial member with the lowest number may bootstrap, which prevents two separate clusters. */
 static bool is_first(const struct replog *log)
 {
     for (uint32_t number = 1; number < log->id; number++)
@@ -451,7 +455,8 @@ static void replog_free(struct replog *log)
     free(log);
 }
 
-/* libraft fills in neither a barrier nor the padding of a list of members, and both go to the disk and to the others: with whatever was in the heap. */
+/* Allocator that zeroes memory for libraft. libraft leaves barriers and configuration padding uninitialized, which
+ * would leak heap contents to disk and to peers. */
 static void *heap_malloc(void *data, size_t size) { return (void)data, calloc(1, size); }
 static void heap_free(void *data, void *memory) { (void)data, free(memory); }
 static void *heap_calloc(void *data, size_t count, size_t size) { return (void)data, calloc(count, size); }
@@ -459,7 +464,7 @@ static void *heap_realloc(void *data, void *memory, size_t size) { return (void)
 static void *heap_aligned(void *data, size_t alignment, size_t size) { return (void)data, aligned_alloc(alignment, size); }
 static void heap_aligned_free(void *data, size_t alignment, void *memory) { (void)data, (void)alignment, free(memory); }
 
-/* Before main: a data directory is also written without a log that is open. */
+/* Installs the allocator before main, because recovery and restore write a log without calling replog_open. */
 __attribute__((constructor)) static void zero_the_heap(void)
 {
     static struct raft_heap heap = { NULL, heap_malloc, heap_free, heap_calloc, heap_realloc, heap_aligned, heap_aligned_free };
@@ -485,7 +490,7 @@ int replog_open(struct replog **out, uv_loop_t *loop, const struct replog_option
     if (rc == 0 && !log->is_waiting) rc = start_core(log, is_blank && is_alone, why);
     if (rc != 0) {
         log->is_closing = true;
-        close_now(log);                              /* its handles need the loop: it frees itself there */
+        close_now(log); /* The log frees itself once the loop has closed its handles. */
         return rc;
     }
     start_timers(log);
@@ -519,7 +524,7 @@ static void on_core_closed(struct raft *raft)
     }
 }
 
-/* The core must have heard of everything that it sent before its io is closed. */
+/* libraft is closed after the transport because all of its send callbacks must have run first. */
 static void on_transport_closed(void *arg)
 {
     struct replog *log = arg;
@@ -563,7 +568,8 @@ void replog_set_keys(struct replog *log, const struct replog_key *keys, unsigned
 
 void replog_status(const struct replog *log, struct replog_status *out)
 {
-    struct raft *raft = (struct raft *)(uintptr_t)&log->raft;    /* libraft's getters do not write */
+    /* libraft's getters take a non-const pointer but do not write. */
+    struct raft *raft = (struct raft *)(uintptr_t)&log->raft;
     *out = (struct replog_status){
         .id = log->id,
         .role = current_role(log),

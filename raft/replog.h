@@ -1,5 +1,8 @@
-/* A replicated log of opaque commands (Raft: Ongaro, "Consensus: Bridging Theory and Practice", 2014) over libraft and libuv.
- * It knows nothing of workers or pipelines. Everything of libraft stays in this folder. */
+/* A replicated log of opaque commands, built on libraft and libuv. The algorithm is Raft (Ongaro, "Consensus: Bridging
+ * Theory and Practice", 2014).
+ *
+ * Unless noted otherwise, all functions and callbacks run on the loop thread. Functions that take `why` append an error
+ * message to it on failure. */
 #pragma once
 
 #include <stdbool.h>
@@ -12,31 +15,34 @@
 #include "common/base/text.h"
 #include "raft/status.h"
 
-struct replog;                                                         /* opaque: fields live in replog.c */
+struct replog;
 
-struct replog_machine {                                                /* borrowed until on_closed */
+struct replog_machine { /* The replicated state machine. `self` must stay valid until on_closed runs. */
     void *self;
-    /* Borrows command; same order on every node. The result (0 or an enum err, by the machine's own rules) reaches only the
-     * proposer's done callback; it must be the same on every node. */
+    /* Applies a command, which is borrowed for the call. All nodes apply commands in the same order and must return the
+     * same result, either 0 or an enum err. The result is passed to the proposer's `done` callback. */
     int (*apply)(void *self, uint64_t index, struct bytes command);
-    /* Caller owns *out. Runs in a copy of the process, with nothing but its memory: what it changes is lost. */
+    /* Serializes the state into *out, which the caller owns. Normally runs in a forked child, so it may only use memory
+     * and its changes are discarded. */
     MUST_CHECK int (*snapshot)(void *self, struct bytes_buffer *out);
-    MUST_CHECK int (*restore)(void *self, struct bytes snapshot);      /* ERR_CORRUPT leaves self untouched */
+    /* Replaces the state with a snapshot. On ERR_CORRUPT, the state must be unchanged. */
+    MUST_CHECK int (*restore)(void *self, struct bytes snapshot);
 };
 
 struct replog_peer {
-    uint32_t id;                         /* from 1 */
-    const char *address;                 /* "host:port" of the Raft port, numeric or a name; "" in a group of one */
+    uint32_t id; /* Node number, starting at 1. */
+    const char *address; /* Raft address as "host:port". May be "" in a single-node cluster. */
 };
 
 #define REPLOG_KEYS_MAX 8u
-struct replog_key {                      /* of the cluster: who has it is a member. Both parts are made from the secret */
-    uint8_t name[8];                     /* public: which one it is */
+struct replog_key { /* Pre-shared key that authenticates members. Both fields are derived from the cluster secret. */
+    uint8_t name[8]; /* Public identifier of the key. */
     uint8_t key[32];
 };
 
-/* Seconds of the last operations for the histograms: fsync (entries handed to the disk until they are on it, the wait for entries in
- * front of them included), commit (proposed to applied), apply. Each may be NULL. */
+/* Optional callbacks for latency histograms. on_fsync measures from the submission of entries until they are on disk,
+ * including queueing. on_commit measures from proposal until the command is applied. on_apply measures the apply
+ * call. */
 struct replog_observer {
     void *self;
     void (*on_fsync)(void *self, double seconds);
@@ -45,75 +51,87 @@ struct replog_observer {
 };
 
 struct replog_options {
-    uint32_t id;                         /* own id */
-    /* The members as far as they are known, own one included. On an empty directory the first of them begins the group, when all others have
-     * said that they belong to none; else it, and all others, are taken in. One alone is a group of one. */
+    uint32_t id; /* This node's number. */
+    /* The known members, including this node. If the directory is empty, the member with the lowest number bootstraps
+     * the cluster once all others report that they belong to no cluster. If a cluster already exists, its leader adds
+     * the new nodes. */
     const struct replog_peer *peers;
     size_t peers_count;
-    bool is_joining;                     /* begins no group: waits until it is taken into one */
-    const char *bind;                    /* "address:port" to listen on, from when there is a second member */
-    const struct replog_key *keys;       /* at least one, but for a group of one; the first is shown, each is accepted */
+    bool is_joining; /* Never bootstrap. Wait to be added to an existing cluster. */
+    const char *bind; /* "address:port" to listen on once there is a second member. */
+    /* At least one key. Outgoing connections try the first key first. Incoming connections may use any of them. */
+    const struct replog_key *keys;
     unsigned keys_count;
-    const char *directory;               /* made if missing; locked; NULL: memory only (a directory of its own in /dev/shm or /tmp) */
+    /* Data directory, which is created if missing and then locked. NULL selects a temporary directory in /dev/shm or
+     * /tmp. */
+    const char *directory;
     uint32_t heartbeat_ms;
     uint32_t election_ms;
-    uint32_t snapshot_threshold;         /* entries between snapshots; 0: default */
-    uint32_t log_file_bytes;             /* 0: default */
-    uint32_t check_ms;                   /* between two files of the log or snapshots that are read once more; 0: default */
+    uint32_t snapshot_threshold; /* Entries between snapshots, or 0 for the default. */
+    uint32_t log_file_bytes; /* Segment size, or 0 for the default. */
+    uint32_t check_ms; /* Interval between background file checks, or 0 for the default. */
     uint64_t seed;
-    /* apply and restore may run inside replog_open already. machine.self goes to the callbacks below. */
+    /* `apply` and `restore` may be called during replog_open. machine.self is also passed to the callbacks below. */
     struct replog_machine machine;
     struct replog_observer observer;
-    /* Role, leader or term changed; called on the loop, after the change. A leader is announced only when its barrier is committed
-     * and applied: from then on it may serve. May be NULL. */
+    /* Called after the role, leader or term has changed. This node is reported as leader only after its barrier is
+     * applied, when it is ready to serve requests. May be NULL. */
     void (*on_change)(void *self);
-    /* Entries were applied (after one or more machine.apply). May be NULL. */
+    /* Called after one or more entries have been applied. May be NULL. */
     void (*on_applied)(void *self);
-    /* The process of another member has ended: its connection closed, or was never made, and its port refuses a new one. Said again
-     * while that lasts. May be NULL. */
+    /* Called when another member's process appears to have exited because its port refuses connections. Repeats while
+     * the member is down. May be NULL. */
     void (*on_peer_gone)(void *self, uint32_t id);
-    /* The log cannot go on (disk error, corruption): the process must end, without replog_close, which may never be done then.
-     * `what` is a sentence. */
-    void (*on_fatal)(void *self, const char *what);                    /* NULL: the process is aborted */
+    /* Called with an error message after a disk error or corruption. The process must exit without calling
+     * replog_close, which might never complete. If NULL, the process aborts. */
+    void (*on_fatal)(void *self, const char *what);
 };
 
-/* 0 or an error with a sentence in *why (caller owns): damaged or foreign directory, port in use. The caller owns *out.
- * After an error the loop must still run for the handles made so far, until it is idle or the process ends.
- * Ignores SIGPIPE for the process. */
+/* Opens the log. The caller owns *out. Fails if, for example, the directory is damaged or belongs to another node, or
+ * the port is in use. After a failure, keep running the loop so that its handles can close, or exit. Sets SIGPIPE to
+ * ignored for the whole process. */
 MUST_CHECK int replog_open(struct replog **out, uv_loop_t *loop, const struct replog_options *options, struct text_builder *why);
 
-/* Copies command. ERR_TOO_BIG above LIMIT_COMMAND_BYTES_MAX, ERR_NOT_LEADER, ERR_CLOSED: then done never runs. Otherwise done
- * runs once, on the loop, never inside this call. */
+/* Proposes a copy of `command`. If this returns 0, `done` runs exactly once, after the call has returned. Otherwise
+ * `done` never runs. Errors include ERR_NOT_LEADER, ERR_CLOSED, and ERR_TOO_BIG above LIMIT_COMMAND_BYTES_MAX. */
 MUST_CHECK int replog_propose(struct replog *log, struct bytes command, uint32_t timeout_ms, replog_done_fn done, void *arg);
-/* done(0) when everything committed before this call is applied here and we were still leader: a linearizable read may follow. NULL: nobody
- * waits. */
+/* Confirms leadership and waits until all previously committed entries are applied locally. A read is linearizable once
+ * `done` reports status 0. `done` may be NULL. Returns 0, ERR_NOT_LEADER, ERR_CLOSED or ERR_IO. */
 MUST_CHECK int replog_barrier(struct replog *log, uint32_t timeout_ms, replog_done_fn done, void *arg);
 
 void replog_status(const struct replog *log, struct replog_status *out);
 struct replog_member {
     uint32_t id;
-    const char *address;                 /* copied; "host:port" of its Raft port, or NULL */
-    bool is_removed;                     /* it is to leave, or has left */
-    bool is_spare;                       /* it is to copy the log and not to vote, if it does not vote already */
+    const char *address; /* Raft address as "host:port", or NULL. The string is copied. */
+    bool is_removed; /* The member should be removed, or has been removed. */
+    bool is_spare; /* Replicate to the member but do not promote it. An existing voter is not demoted. */
 };
-/* Who should be in the group: whoever leads brings it there, one change at a time. Those who are in it and not named here stay. */
+/* Sets the desired membership, which the leader applies one change at a time. Existing members that are not listed stay
+ * in the cluster. */
 void replog_want_members(struct replog *log, const struct replog_member *members, size_t count);
-/* Opens the Raft port if it is not open yet, because somebody is to come. ERR_IO, ERR_INVALID with a sentence. */
+/* Opens the Raft port, if necessary, so that another node can join. Returns 0, ERR_IO or ERR_INVALID. */
 MUST_CHECK int replog_listen(struct replog *log, struct text_builder *why);
+/* Stores the status of up to `out_max` other members and returns their count. */
 size_t replog_peers(const struct replog *log, struct replog_peer_status *out, size_t out_max);
-/* From now on these. Connections that were made with others end. */
+/* Replaces the pre-shared keys and closes connections that use a removed key. */
 void replog_set_keys(struct replog *log, const struct replog_key *keys, unsigned count);
-/* Hands leadership to `to_id` (0: the follower that is furthest). done(0) when somebody else leads, ERR_TIMEOUT, ERR_NOT_LEADER,
- * ERR_BUSY (one is under way), ERR_INVALID (no such voter). NULL: nobody waits. Meanwhile proposals are refused with ERR_NOT_LEADER. */
+/* Transfers leadership to `to_id`, or to the most up-to-date follower if `to_id` is 0. During the transfer, proposals
+ * fail with ERR_NOT_LEADER.
+ *
+ * `done` may be NULL. It receives 0 once another node leads, or ERR_TIMEOUT, ERR_NOT_LEADER, ERR_BUSY (a transfer is in
+ * progress) or ERR_INVALID (no such voter). */
 void replog_transfer(struct replog *log, uint32_t to_id, uint32_t timeout_ms, replog_done_fn done, void *arg);
 
-/* When most members of a group are gone for good: makes the node whose data directory this is a group of its own, with the entries that it has,
- * up to *index of *term. `address` is that of its Raft port; NULL: only looks. *damage gets a sentence if it has lost what it had acknowledged.
- * The others must come back empty. ERR_BUSY, ERR_NOT_FOUND, ERR_OBSOLETE, ERR_CORRUPT, ERR_IO. */
+/* Recovers from a permanent loss of quorum by turning a stopped node into a single-node cluster. The other nodes must
+ * rejoin with empty directories.
+ *
+ * `address` is the node's Raft address, or NULL for a dry run. Sets *index and *term to the last entry and describes
+ * any lost acknowledged entries in *damage. Returns 0, ERR_BUSY, ERR_NOT_FOUND, ERR_OBSOLETE, ERR_CORRUPT or ERR_IO. */
 MUST_CHECK int replog_recover(const char *directory, const char *address, uint64_t *index, uint64_t *term, struct text_builder *damage,
                               struct text_builder *why);
-/* Makes `directory`, which must be empty or missing, that of node `id`: alone in its group, with `state` (of machine.snapshot) as that after entry
- * `index`. ERR_CONFLICT: somebody has it; ERR_BUSY, ERR_IO. */
+/* Initializes an empty or missing directory as a single-node cluster for node `id`. `state` is the output of
+ * machine.snapshot and becomes the snapshot at `index`. Returns 0, ERR_BUSY, ERR_IO, or ERR_CONFLICT if the directory
+ * is not empty. */
 MUST_CHECK int replog_begin(const char *directory, uint32_t id, struct bytes state, uint64_t index, struct text_builder *why);
 /* Visits the newest snapshot in `directory`, then each command after it, without modifying or locking the directory.
  * `data` is borrowed for the call. If the log is missing or unreadable, nothing is visited; replog_open reports why. */
@@ -121,7 +139,8 @@ typedef void (*replog_visit_fn)(void *arg, bool is_snapshot, struct bytes data);
 void replog_inspect(const char *directory, replog_visit_fn visit, void *arg);
 /* The end of every error message about an obsolete data directory. */
 #define REPLOG_OBSOLETE_ADVICE "It was not modified. Use the version that wrote it, or start with an empty --data-dir"
-/* The number of the node whose data directory this is; 0: it is new, or not one. */
+/* Returns the number of the node that owns `directory`, or 0 if it is unused or not a data directory. */
 uint32_t replog_stored_id(const char *directory);
 
-void replog_close(struct replog *log, void (*on_closed)(void *arg), void *arg);    /* NULL log: on_closed at once */
+/* Closes and frees the log asynchronously. If `log` is NULL, calls on_closed immediately. */
+void replog_close(struct replog *log, void (*on_closed)(void *arg), void *arg);

@@ -1,5 +1,6 @@
-/* Who belongs to the group. There is only growth: the first node begins a group of one when all that were named with it have said that they
- * belong to none, and takes them in. So does who comes later, and who has lost its disk, under an id of its own. */
+/* Cluster bootstrap and membership changes. Once all initial members report that they belong to no cluster, the first
+ * one creates a single-node cluster and adds the others. Later nodes are added in the same way. A node that lost its
+ * disk rejoins under a new Raft id. */
 #include <stdio.h>
 #include <string.h>
 
@@ -9,7 +10,7 @@
 #include "raft/replog_internal.h"
 
 struct greeting {
-    uint8_t is_blank;                    /* belongs to no group yet */
+    uint8_t is_blank; /* The sender does not belong to any cluster yet. */
 };
 
 static bool is_blank(const struct replog *log)
@@ -45,7 +46,7 @@ static void note(struct replog *log, raft_id peer, const struct greeting *greeti
     contact->present = peer;
     contact->is_blank = greeting->is_blank != 0;
     contact->has_greeted = true;
-    replog_arm(log, uv_now(log->loop));              /* that may decide who begins the group, or whom it takes in */
+    replog_arm(log, uv_now(log->loop)); /* The greeting may unblock the bootstrap or a membership change. */
 }
 
 static bool is_known(const struct replog *log, uint32_t number)
@@ -60,13 +61,13 @@ bool replog_members_on_greeting(void *self, raft_id peer, const char *address, s
     uint32_t number = transport_number(peer);
     char why[120] = "";
     if (number == 0 || number > LIMIT_RAFT_NODES_MAX || !bytes_take(&greeting, &theirs, sizeof theirs))
-        (void)snprintf(why, sizeof why, "coordinators have the numbers 1 to %u", LIMIT_RAFT_NODES_MAX);
+        (void)snprintf(why, sizeof why, "coordinator ids must be between 1 and %u", LIMIT_RAFT_NODES_MAX);
     else if (log->wanted[number].is_removed)
-        (void)snprintf(why, sizeof why, "coordinator %u was removed from the group: stop it", number);
+        (void)snprintf(why, sizeof why, "coordinator %u was removed from the cluster; stop it", number);
     else if (!is_known(log, number))
-        (void)snprintf(why, sizeof why, "coordinator %u is no member: add it by perun members add, or start it with --join", number);
+        (void)snprintf(why, sizeof why, "coordinator %u is not a member; add it with 'perun members add', or start it with --join", number);
     else if (!theirs.is_blank && log->raft.state == RAFT_LEADER && core_rules_server(&log->raft, peer) == NULL)
-        (void)snprintf(why, sizeof why, "coordinator %u belongs to another group: empty its data directory, and it joins this one", number);
+        (void)snprintf(why, sizeof why, "coordinator %u belongs to another cluster; empty its data directory to join this one", number);
     if (why[0] != '\0') {
         bytes_buffer_append(answer, why, strlen(why));
         return false;
@@ -83,9 +84,10 @@ void replog_members_on_answer(void *self, raft_id peer, struct bytes answer)
     if (bytes_take(&answer, &theirs, sizeof theirs)) note(self, peer, &theirs);
 }
 
-/* ---- the first group ---- */
+/* ---- bootstrap ---- */
 
-/* A member that was named with us and has not said that it belongs to no group; 0: all have. *is_late: somebody belongs to one. */
+/* Returns an initial member that has not sent a greeting yet, or 0. Sets *cluster_exists if any peer already belongs to
+ * a cluster. */
 static uint32_t whom_to_wait_for(const struct replog *log, bool *is_late)
 {
     uint32_t missing = 0;
@@ -113,13 +115,13 @@ enum replog_beginning replog_members_beginning(struct replog *log, uint64_t now_
     return REPLOG_WAIT;
 }
 
-/* ---- changes ---- */
+/* ---- membership changes ---- */
 
 static void on_changed(struct raft_change *req, int status)
 {
     struct replog *log = container_of(req, struct replog, change);
     log->is_changing = false;
-    (void)status;                        /* what failed is looked at again */
+    (void)status; /* A failed change is retried on the next step. */
 }
 
 static struct member_view view_of(const struct replog *log, uint32_t number)
@@ -137,7 +139,7 @@ static struct member_view view_of(const struct replog *log, uint32_t number)
     return view;
 }
 
-/* libraft refuses two members with one address. */
+/* Returns the member's address or a unique placeholder. libraft rejects duplicate addresses. */
 static const char *address_of(const struct replog *log, uint32_t number, char room[32])
 {
     const char *address = transport_address(log->transport, number);
@@ -169,7 +171,8 @@ static void tell_change(enum member_step step, uint32_t number)
     log_event(EVENT_MEMBER_CHANGES, "peer=%u to=%s", number, words[step]);
 }
 
-/* Everybody dials whom the log names, and nobody else that is not to come. */
+/* Connects to all members of the current configuration. Disconnects from nodes that are neither members nor due to
+ * join. */
 static void follow_configuration(struct replog *log)
 {
     if (log->transport == NULL || log->dialled_index == log->raft.configuration_index + log->raft.configuration_uncommitted_index) return;
@@ -188,16 +191,18 @@ void replog_members_step(struct replog *log)
     uint32_t number;
     follow_configuration(log);
     if (log->is_closing || log->raft.state != RAFT_LEADER || log->is_changing || log->raft.transfer != NULL || log->transport == NULL) return;
-    if (log->announced_term != log->raft.current_term) return;       /* a change before the barrier could be undone */
+    /* A change made before the barrier commits could be rolled back. */
+    if (log->announced_term != log->raft.current_term) return;
     for (uint32_t n = 1; n <= LIMIT_RAFT_NODES_MAX; n++) views[n] = view_of(log, n);
     enum member_step step = member_change_next(views, LIMIT_RAFT_NODES_MAX + 1, log->id, &number);
     if (step == MEMBER_STEP_HAND_OVER && log->transfer.done == NULL && replog_leads(log))
-        replog_transfer(log, 0, log->election_ms, NULL, NULL);       /* the next leader removes us; without one we look again */
+        /* The next leader removes this node. A failed transfer is retried. */
+        replog_transfer(log, 0, log->election_ms, NULL, NULL);
     if (step == MEMBER_STEP_NONE || step == MEMBER_STEP_HAND_OVER) return;
     log->is_changing = true;
     int rc = begin_change(log, step, number);
     if (rc == 0) tell_change(step, number);
-    else log->is_changing = false;                   /* tried again after the next step */
+    else log->is_changing = false; /* Retried on the next step. */
 }
 
 static void want(struct replog *log, uint32_t number, const struct replog_member *member)
@@ -205,7 +210,7 @@ static void want(struct replog *log, uint32_t number, const struct replog_member
     struct replog_wanted *wanted = &log->wanted[number];
     bool is_wanted = member != NULL && !member->is_removed, is_removed = member != NULL && member->is_removed;
     bool has_moved = member != NULL && member->address != NULL && (wanted->address == NULL || strcmp(wanted->address, member->address) != 0);
-    wanted->is_spare = member != NULL && member->is_spare;           /* looked at with each step */
+    wanted->is_spare = member != NULL && member->is_spare; /* Read on every step, so no wakeup is needed. */
     if (!has_moved && wanted->is_wanted == is_wanted && wanted->is_removed == is_removed) return;
     wanted->is_wanted = is_wanted;
     wanted->is_removed = is_removed;

@@ -1,9 +1,9 @@
-/* What is known of the other members: when they last spoke, whether their process is there. Followers ping each other, because
- * otherwise they would speak for the first time in an election, over connections that may have died long ago. */
+/* Tracks the reachability of the other members. Followers also ping each other. Otherwise a broken connection between
+ * them would go unnoticed until an election. */
 #include "common/base/log.h"
 #include "raft/replog_internal.h"
 
-/* A ping is a vote result of term 0, which no candidate counts; ours does not even reach the core. */
+/* A ping is encoded as a vote result with term 0. It is never passed to libraft. */
 static bool is_ping(const struct raft_message *message)
 {
     return message->type == RAFT_IO_REQUEST_VOTE_RESULT && message->request_vote_result.term == 0;
@@ -45,7 +45,8 @@ static void on_told(struct raft_io_send *req, int status)
     if (status == 0) replog_peers_tell_commit(contact->log);
 }
 
-/* An AppendEntries without entries is what a heartbeat is (Raft, section 3.5): followers take the commit index from it. */
+/* Sends a heartbeat, an empty AppendEntries message that carries the commit index (Ongaro's dissertation, section
+ * 3.5). */
 static void tell_commit(struct replog *log, const struct raft_server *server)
 {
     struct replog_contact *contact = replog_contact(log, server->id);
@@ -70,7 +71,8 @@ void replog_peers_tell_commit(struct replog *log)
     }
 }
 
-/* A link that ended may be the process that ended: the transport dials again at once, and a refused connection tells. */
+/* A closed connection does not prove that the peer exited. The transport reconnects immediately and calls
+ * replog_peers_on_gone if the connection is refused. */
 void replog_peers_on_link(void *self, raft_id peer, bool is_up)
 {
     struct replog *log = self;
@@ -91,7 +93,7 @@ void replog_peers_on_gone(void *self, raft_id peer)
 {
     struct replog *log = self;
     if (log->is_closing || log->is_fatal) return;
-    if (failover_peer_gone(&log->failover, peer)) replog_arm(log, uv_now(log->loop));        /* on_change follows from the loop */
+    if (failover_peer_gone(&log->failover, peer)) replog_arm(log, uv_now(log->loop)); /* The timer calls on_change. */
     if (log->on_peer_gone != NULL) log->on_peer_gone(log->self, transport_number(peer));
 }
 

@@ -1,4 +1,5 @@
-/* Proposals, barriers and transfers: each `done` runs exactly once, on the loop, outside of libraft and of the caller's call. */
+/* Proposals, barriers and leadership transfers. Each `done` callback runs exactly once on the loop, never inside
+ * libraft or inside the call that made the request. */
 #include <stdlib.h>
 
 #include "common/base/clock.h"
@@ -6,7 +7,9 @@
 #include "raft/replog_internal.h"
 
 struct request {
-    struct list node;                    /* in `requests` or `finished`; in none: `done` was called, libraft still has it */
+    /* Links the request into `requests` or `finished`. A timed-out request is in neither list while libraft still
+     * references it. */
+    struct list node;
     struct replog *log;
     union {
         struct raft_apply apply;
@@ -19,7 +22,7 @@ struct request {
     int status;
     int result;
     uint64_t index;
-    bool is_answered;                    /* by libraft: the memory is ours */
+    bool is_answered; /* libraft has released the request, so it may be freed. */
     bool is_delivered;
 };
 
@@ -42,7 +45,8 @@ static struct request *request_new(struct replog *log, uint32_t timeout_ms, repl
     return request;
 }
 
-/* libraft has answered: the caller hears it from replog_requests_deliver, unless it was told ERR_TIMEOUT before. */
+/* Queues libraft's result for replog_requests_deliver. Frees the request if the caller has already received
+ * ERR_TIMEOUT. */
 static void request_answer(struct request *request, int status, uint64_t index, int result)
 {
     request->is_answered = true;
@@ -50,7 +54,8 @@ static void request_answer(struct request *request, int status, uint64_t index, 
         free(request);
         return;
     }
-    request->status = status == 0 ? 0 : ERR_TIMEOUT;             /* lost leadership: another leader may still commit it */
+    /* After a loss of leadership the outcome is unknown, because the next leader may still commit the entry. */
+    request->status = status == 0 ? 0 : ERR_TIMEOUT;
     request->index = index;
     request->result = result;
     list_remove(&request->node);
@@ -123,7 +128,8 @@ static void request_deliver(struct request *request)
     void *arg = request->arg;
     int status = request->status, result = request->result;
     uint64_t index = request->index;
-    if (request->is_answered) free(request);         /* otherwise libraft still writes to it: freed in request_answer */
+    /* If libraft still references the request, request_complete frees it later. */
+    if (request->is_answered) free(request);
     done(arg, status, index, result);
 }
 
@@ -153,7 +159,8 @@ static void on_transferred(struct raft_transfer *req)
     container_of(req, struct replog_transfer, req)->is_asked = false;
 }
 
-/* The follower that is furthest among those that are connected; who led before us only if there is nobody else, as it may have had its reasons. */
+/* Returns the most up-to-date connected voter. The previous leader is a last resort because it may have stepped down
+ * due to a problem. */
 static raft_id best_follower(const struct replog *log)
 {
     raft_id best = 0;
@@ -231,5 +238,5 @@ void replog_transfer(struct replog *log, uint32_t to_id, uint32_t timeout_ms, re
     transfer->to = to_id;
     transfer->deadline_ms = now_ms + timeout_ms;
     transfer->is_refused = false;
-    replog_arm(log, now_ms);                         /* asked from the loop: libraft may answer at once */
+    replog_arm(log, now_ms); /* Start from the timer because libraft may complete the transfer synchronously. */
 }

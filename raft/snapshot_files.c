@@ -14,11 +14,11 @@
 #define NAME_BYTES 40u
 #define MAGIC UINT64_C(0x31504e53e7bd5550)
 
-struct header {                          /* then the configuration, then the data */
+struct header { /* File header. It is followed by the configuration and the data. */
     uint64_t magic;
     uint64_t index, term;
     uint64_t configuration_index, configuration_length, data_length;
-    uint32_t content_checksum;           /* of all behind the header */
+    uint32_t content_checksum; /* Covers everything after the header. */
     uint32_t checksum;
 };
 
@@ -68,7 +68,7 @@ int snapshot_files_write(const struct disk *disk, const struct raft_snapshot *sn
     if (rc == 0) rc = disk->rename(disk->self, ASIDE, name);
     if (rc == 0) rc = disk->sync_names(disk->self);
     if (rc == 0) return 0;
-    (void)disk->remove(disk->self, ASIDE);           /* the disk may be full */
+    (void)disk->remove(disk->self, ASIDE); /* Free the space, since the disk may be full. */
     return disk_error(why, "write", name, rc);
 }
 
@@ -83,7 +83,7 @@ void snapshot_files_free(struct raft_snapshot *snapshot)
     raft_free(snapshot);
 }
 
-/* NULL: damaged. */
+/* Returns NULL if the snapshot is damaged. */
 static struct raft_snapshot *decode(struct bytes in)
 {
     struct header header;
@@ -109,7 +109,7 @@ static int read_one(const struct disk *disk, uint64_t index, struct raft_snapsho
     char name[NAME_BYTES];
     name_of(name, index);
     int rc = disk_read_file(disk, name, &content);
-    if (rc == -ENOENT) return 0;                     /* a newer one has replaced it meanwhile */
+    if (rc == -ENOENT) return 0; /* The file was pruned concurrently. */
     if (rc != 0) return disk_error(complaint, "read", name, rc);
     *out = decode(bytes_buffer_view(&content));
     return *out != NULL ? 0 : disk_set_aside(disk, name, "is damaged", complaint);
@@ -145,7 +145,8 @@ int snapshot_files_prune(const struct disk *disk, unsigned kept, uint64_t *oldes
         char name[NAME_BYTES];
         name_of(name, all.items[i]);
         int removed = disk->remove(disk->self, name);
-        if (removed != 0 && removed != -ENOENT) rc = disk_error(why, "remove", name, removed);       /* ENOENT: damaged, and set aside meanwhile */
+        /* ENOENT means that a concurrent check found the file damaged and renamed it. */
+        if (removed != 0 && removed != -ENOENT) rc = disk_error(why, "remove", name, removed);
     }
     return rc;
 }

@@ -17,37 +17,40 @@
 #include "raft/message_codec.h"
 #include "raft/tls_key.h"
 
-#define PROTOCOL "perun-raft/2"          /* 1 was the transport of libraft */
-#define CHECK_MS 50u                     /* how often deadlines are looked at */
-#define CONNECT_MS 300u                  /* for name and connection */
-#define SUSPECT_MS 60u                   /* a living kernel answers sooner, wherever elections of a few 100 ms make sense */
+#define PROTOCOL "perun-raft/2" /* Version 1 was libraft's own transport. */
+#define CHECK_MS 50u /* Interval between deadline checks. */
+#define CONNECT_MS 300u /* Timeout for name resolution plus TCP connect. */
+/* A peer is presumed dead if a reconnect takes this long. A live host responds sooner on any network that is fast
+ * enough for sub-second elections. */
+#define SUSPECT_MS 60u
 #define HANDSHAKE_MS 1000u
 #define PING_MS 100u
 #define RETRY_MIN_MS 2u
 #define RETRY_MAX_MS 250u
-#define ODD_MS 1000u                     /* so long somebody may refuse us before we say so: processes start and end, and news travels */
-#define STRANGERS_MAX 64u                /* connections without proof; the oldest one goes when another comes */
+/* Refusals are reported only after this long. Brief ones are normal during restarts and membership changes. */
+#define ODD_MS 1000u
+#define STRANGERS_MAX 64u /* Limit on unauthenticated connections. The oldest is closed when it is exceeded. */
 #define BACKLOG 128
-#define SPLIT_BYTES (1u << 20)           /* AppendEntries and writes are cut at about this size */
-#define PART_BYTES (256u << 10)          /* of a snapshot */
-#define FRAME_BYTES_MAX (16u << 20)      /* a command of the largest size and its company */
+#define SPLIT_BYTES (1u << 20) /* AppendEntries messages and writes are split at about this size. */
+#define PART_BYTES (256u << 10) /* Size of a snapshot chunk. */
+#define FRAME_BYTES_MAX (16u << 20) /* Enough for the largest command plus the entries batched with it. */
 #define SNAPSHOT_BYTES_MAX (1u << 30)
-#define QUEUE_BYTES_MAX (64u << 20)      /* who does not read for so long hears nothing more until it does */
+#define QUEUE_BYTES_MAX (64u << 20) /* Messages are dropped while a peer's write queue exceeds this size. */
 #define READ_BYTES (64u << 10)
-#define WRITES_PER_KEY (1u << 18)        /* at most 2^24 records: RFC 8446, section 5.5 */
+#define WRITES_PER_KEY (1u << 18) /* Limits each TLS key to 2^24 records (RFC 8446, section 5.5). */
 
 enum frame_kind { FRAME_PING, FRAME_MESSAGE, FRAME_PART, FRAME_LAST_PART, FRAME_ANSWER, FRAME_REFUSAL };
 
 struct frame {
-    uint32_t length;                     /* of what follows */
+    uint32_t length; /* Size of the frame body in bytes. */
     uint32_t kind;
 };
 
-struct identity {                        /* of the pre-shared key, as TLS calls it: who dials whom; then come our address and greeting */
+struct identity { /* Header of the TLS PSK identity. It is followed by the client's address and greeting. */
     char protocol[16];
     uint8_t key_name[8];
-    uint64_t from;                       /* the whole id */
-    uint64_t to;                         /* a number */
+    uint64_t from; /* Full Raft id of the client. */
+    uint64_t to; /* Node number of the server. */
     uint32_t address_length, greeting_length;
 };
 
@@ -57,8 +60,8 @@ struct snapshot_sending {
     struct snapshot_sending *next;
     struct raft_io_send *req;
     struct bytes_buffer head;
-    struct bytes data;                   /* borrowed until req is told */
-    size_t sent;                         /* of the data; the head goes first */
+    struct bytes data; /* Borrowed until req->cb runs. */
+    size_t sent; /* Bytes of `data` sent so far, not counting `head`. */
 };
 
 struct connection {
@@ -66,40 +69,40 @@ struct connection {
     uv_connect_t connect;
     uv_getaddrinfo_t lookup;
     struct transport *transport;
-    struct peer *peer;                   /* NULL: a stranger */
-    raft_id id;                          /* of the other end, once it has proved it */
+    struct peer *peer; /* NULL until an incoming connection is authenticated and accepted. */
+    raft_id id; /* The peer's Raft id, once authenticated. */
     struct connection *next;
     enum stage stage;
     bool is_inbound, is_closing, is_looking_up;
-    bool is_broken;                      /* TLS has given up: to be dropped by the timer */
+    bool is_broken; /* A TLS write failed. The timer closes the connection. */
     uint64_t since_ms, heard_ms, sent_ms;
     uint64_t flushes;
     SSL *tls;
     uint8_t key_name[8];
-    struct bytes_buffer identity;        /* ours, or what was shown to us */
-    struct bytes_buffer in;              /* decrypted, not yet handled */
-    struct bytes_buffer out;             /* frames of this turn of the loop */
-    struct bytes_buffer told;            /* struct raft_io_send *[]: waiting for `out` */
-    struct snapshot_sending *snapshots;  /* to be sent, one after the other */
-    struct bytes_buffer parts;           /* of a snapshot that comes in */
+    struct bytes_buffer identity; /* The PSK identity sent or received on this connection. */
+    struct bytes_buffer in; /* Decrypted input that has not been processed yet. */
+    struct bytes_buffer out; /* Frames queued during this loop iteration. */
+    struct bytes_buffer told; /* Array of raft_io_send pointers to complete when `out` is written. */
+    struct snapshot_sending *snapshots; /* Queue of outgoing snapshots. */
+    struct bytes_buffer parts; /* Chunks of the incoming snapshot. */
 };
 
 struct peer {
     struct peer *next;
-    raft_id id;                          /* the last one that it has proved */
+    raft_id id; /* Most recently authenticated Raft id. */
     char *address;                       /* owned */
-    char *own_address;                   /* owned; the one that it gave for itself, if another; else NULL */
+    char *own_address; /* Owned. The peer's advertised address if it differs from `address`, otherwise NULL. */
     unsigned attempts;
     struct connection *out, *in;
     uint64_t retry_at_ms;
     unsigned pause_ms;
-    unsigned key_index;                  /* which of our keys it takes, as far as we know */
-    bool is_suspect;                     /* our connection to it broke, and no other one was made */
-    uint64_t refused_since_ms;           /* 0: it is not */
-    char *refusal;                       /* owned; what was said last */
+    unsigned key_index; /* Selects the key for outgoing connections. Advances after a failed handshake. */
+    bool is_suspect; /* The outgoing connection broke and has not been reestablished. */
+    uint64_t refused_since_ms; /* Time at which the peer started rejecting this node, or 0. */
+    char *refusal; /* Owned. The last reported reason for a rejection. */
 };
 
-struct write {                           /* what the system did not take at once */
+struct write { /* An asynchronous write of data that the kernel did not accept immediately. */
     uv_write_t req;
     struct connection *connection;
     BIO *data;
@@ -110,15 +113,17 @@ struct transport {
     struct transport_options options;
     char *bind, *address;
     SSL_CTX *tls;
-    uv_tcp_t *listener;                  /* NULL: nobody can dial us */
+    uv_tcp_t *listener; /* NULL if not listening. */
     uv_timer_t timer;
     uv_prepare_t before_poll;
     struct peer *peers;
     struct connection *connections;
-    struct bytes_buffer sent, unsent;    /* struct raft_io_send *[]: told before the loop waits */
-    uint64_t due_ms;                     /* of `timer` */
+    struct bytes_buffer sent, unsent; /* Arrays of raft_io_send pointers whose callbacks run before the loop polls. */
+    uint64_t due_ms; /* Loop time at which `timer` fires. */
     int family;
-    bool is_looking_up;                  /* at most one at a time: a slow name server must not take the threads that also write to the disk */
+    /* Only one DNS lookup runs at a time, so that a slow name server cannot occupy the threads needed for disk
+     * writes. */
+    bool is_looking_up;
     bool is_closing;
     unsigned open_handles, writes;
     void (*on_closed)(void *arg);
@@ -177,7 +182,7 @@ static int on_use_key(SSL *tls, const EVP_MD *digest, const unsigned char **id, 
     return 1;
 }
 
-/* Without a session the handshake fails, for we have no certificate. */
+/* Finds the key that the client named. If *session stays NULL, the handshake fails because there is no certificate. */
 static int on_find_key(SSL *tls, const unsigned char *id, size_t id_length, SSL_SESSION **session)
 {
     struct connection *c = SSL_get_app_data(tls);
@@ -244,7 +249,7 @@ static struct connection *new_connection(struct transport *t, bool is_inbound)
 static void free_connection(struct connection *c)
 {
     struct transport *t = c->transport;
-    if (c->is_looking_up) return;                    /* on_resolved comes back */
+    if (c->is_looking_up) return; /* on_resolved frees the connection later. */
     SSL_free(c->tls);
     bytes_buffer_free(&c->identity);
     bytes_buffer_free(&c->in);
@@ -274,7 +279,8 @@ static void drop_snapshots(struct connection *c)
     }
 }
 
-/* When our connection to a peer ends, the next one is tried at once: if its process has ended, nobody listens there. */
+/* Schedules a reconnect with exponential backoff. The first attempt after a disconnect is immediate, to detect quickly
+ * whether the peer has exited. */
 static void plan_next_dial(struct peer *peer, struct transport *t, bool was_open)
 {
     if (was_open) {
@@ -314,7 +320,7 @@ static void pump_snapshot(struct connection *c);
 
 static void tell(struct bytes_buffer *told, int status)
 {
-    struct bytes_buffer all = *told;                 /* who is told may send again */
+    struct bytes_buffer all = *told; /* Detach the list first because a callback may send another message. */
     *told = (struct bytes_buffer){ 0 };
     for (size_t at = 0; at < all.length; at += sizeof(struct raft_io_send *)) {
         struct raft_io_send *req;
@@ -337,7 +343,7 @@ static void on_written(uv_write_t *req, int status)
     finish_close(t);
 }
 
-/* The rest of what TLS has made: the write owns the buffer. */
+/* Writes the remaining TLS output asynchronously. The write holds a reference to `data`. */
 static void write_rest(struct connection *c, BIO *data, uv_buf_t rest)
 {
     struct write *write = mem_zalloc(sizeof *write);
@@ -353,7 +359,8 @@ static void write_rest(struct connection *c, BIO *data, uv_buf_t rest)
     c->transport->writes--;
 }
 
-/* The system mostly takes all of it at once. While a snapshot is sent, the end of each write brings the next part. */
+/* Encrypts and writes the queued frames, synchronously if possible. During a snapshot transfer, writes are always
+ * asynchronous because each completion triggers the next chunk. */
 static void flush(struct connection *c)
 {
     size_t written;
@@ -374,7 +381,7 @@ static void flush(struct connection *c)
     c->sent_ms = now_of(c->transport);
     uv_buf_t all = uv_buf_init(data, (unsigned)length);
     int taken = c->snapshots == NULL ? uv_try_write((uv_stream_t *)&c->tcp, &all, 1) : 0;
-    if (taken < 0) taken = 0;                        /* uv_write says why */
+    if (taken < 0) taken = 0; /* uv_write reports the error, if any. */
     if (taken == length) move(&c->transport->sent, &c->told);
     else write_rest(c, made, uv_buf_init(data + taken, (unsigned)(length - taken)));
     SSL_set0_wbio(c->tls, new_bio());
@@ -416,7 +423,7 @@ static void write_frame(struct connection *c, enum frame_kind kind, struct bytes
     end_frame(c, at, kind, NULL);
 }
 
-/* One part at a time is on its way: what else is sent waits for no more than that. */
+/* Queues the next snapshot chunk once the write queue is empty, so other messages wait for at most one chunk. */
 static void pump_snapshot(struct connection *c)
 {
     struct snapshot_sending *sending = c->snapshots;
@@ -446,7 +453,7 @@ static void send_snapshot(struct connection *c, struct raft_io_send *req, const 
     pump_snapshot(c);
 }
 
-/* In order on one connection: the follower sees several small AppendEntries. */
+/* Queues a message. A large AppendEntries message is split into several smaller ones, which arrive in order. */
 static void send_message(struct connection *c, struct raft_io_send *req, const struct raft_message *message)
 {
     unsigned count = message->type == RAFT_IO_APPEND_ENTRIES ? message->append_entries.n_entries : 0, from = 0;
@@ -463,7 +470,7 @@ static void send_message(struct connection *c, struct raft_io_send *req, const s
 void transport_send(struct transport *t, struct raft_io_send *req, const struct raft_message *message)
 {
     struct peer *peer = peer_of(t, message->server_id);
-    if (req->cb == NULL) req = NULL;                 /* its memory may be gone before this is written */
+    if (req->cb == NULL) req = NULL; /* A request without a callback may be freed before the write completes. */
     bool is_there = peer != NULL && peer->out != NULL && peer->out->stage == STAGE_OPEN && peer->out->id == message->server_id &&
                     uv_stream_get_write_queue_size((uv_stream_t *)&peer->out->tcp) < QUEUE_BYTES_MAX;
     if (t->is_closing || !is_there) {
@@ -492,7 +499,8 @@ static void tell_refusal(struct transport *t, struct peer *peer, const char *why
     t->options.on_refused(t->options.self, peer->id, why);
 }
 
-/* Says in `answer` why not, or what the owner wants to say. */
+/* Decides whether to accept an incoming connection. Appends the owner's response or the reason for rejection to
+ * `response`. */
 static bool accepts(struct connection *c, const struct identity *who, struct text address, struct bytes greeting, struct bytes_buffer *answer)
 {
     const struct transport_options *o = &c->transport->options;
@@ -501,7 +509,7 @@ static bool accepts(struct connection *c, const struct identity *who, struct tex
     bool is_another = peer != NULL && peer->out != NULL && peer->out->stage == STAGE_OPEN && peer->out->id != who->from;
     if (who->to != transport_number(o->id)) text_append_format(&why, "this is coordinator %u, not %" PRIu64, transport_number(o->id), who->to);
     else if (transport_number(who->from) == transport_number(o->id) || is_another)
-        text_append_format(&why, "another process is coordinator %u: start this one with a --raft-node-id of its own", transport_number(who->from));
+        text_append_format(&why, "another process is already coordinator %u; start this one with a unique --raft-node-id", transport_number(who->from));
     bytes_buffer_append(answer, why.data, why.length);
     bool is_good = why.length == 0;
     text_builder_free(&why);
@@ -521,14 +529,14 @@ static void welcome(struct connection *c, raft_id from, struct text address)
     c->peer = peer;
     c->id = peer->id = from;
     peer->in = c;
-    peer->pause_ms = RETRY_MIN_MS;                   /* it is there: no reason to wait with our own attempt */
+    peer->pause_ms = RETRY_MIN_MS; /* The peer is up, so connect back immediately. */
     peer->retry_at_ms = 0;
     wake_within(t, 0);
     mem_free_at(&peer->own_address);
     if (address.length > 0 && !text_is(address, peer->address)) peer->own_address = mem_strndup(address.data, address.length);
 }
 
-/* A member has proved itself; its greeting says whom it means. */
+/* Accepts or rejects the greeting of an authenticated client. */
 static void answer_greeting(struct connection *c)
 {
     struct transport *t = c->transport;
@@ -604,7 +612,8 @@ static int on_frame(struct connection *c, uint32_t kind, struct bytes body)
     return 0;
 }
 
-/* Any callback may drop the connection; its memory stays until the loop has closed it. */
+/* Processes all complete frames. A callback may drop the connection, but its memory stays valid until the handle is
+ * closed. */
 static void take_frames(struct connection *c)
 {
     struct bytes left = bytes_buffer_view(&c->in), body;
@@ -623,22 +632,23 @@ static void take_frames(struct connection *c)
     else if (left.length < c->in.length) bytes_buffer_consume(&c->in, c->in.length - left.length);
 }
 
-/* A stranger who fails is told nothing but that; a peer that refuses our proof has another secret, or is something else. */
+/* Sends the TLS alert and closes the connection. If a peer has rejected all keys, reports a secret mismatch. */
 static void on_handshake_failed(struct connection *c)
 {
     struct transport *t = c->transport;
     ERR_clear_error();
     flush(c);
     if (!c->is_inbound && ++c->peer->key_index % t->options.keys_count == 0)
-        tell_refusal(t, c->peer, "it has another secret: give all coordinators the same --cluster-secret-file");
+        tell_refusal(t, c->peer, "the peer has a different cluster secret; give all coordinators the same --cluster-secret-file");
     drop(c);
 }
 
 static void shake(struct connection *c)
 {
-    ERR_clear_error();                               /* what HTTPS connections of this thread leave there is taken for an error of this one */
+    ERR_clear_error(); /* Errors left by HTTPS connections on this thread would be attributed to this connection. */
     int rc = SSL_do_handshake(c->tls);
-    /* Who is dialled may pass over the key and show any certificate instead, which OpenSSL takes: only a session made from the key counts. */
+    /* A server could ignore the pre-shared key and present any certificate, which OpenSSL would accept. Require a
+     * session that was created from the key. */
     if (rc == 1 ? SSL_session_reused(c->tls) != 1 : SSL_get_error(c->tls, rc) != SSL_ERROR_WANT_READ) {
         on_handshake_failed(c);
         return;
@@ -657,7 +667,7 @@ static void read_decrypted(struct connection *c)
     while ((rc = SSL_read_ex(c->tls, bytes_buffer_reserve(&c->in, READ_BYTES), READ_BYTES, &got)) == 1) c->in.length += got;
     bool is_whole = SSL_get_error(c->tls, rc) == SSL_ERROR_WANT_READ;
     if (c->in.length > 0) take_frames(c);
-    if (!is_whole) drop(c);                          /* somebody on the way has changed a byte */
+    if (!is_whole) drop(c); /* TLS reported an error, for example because data was modified in transit. */
 }
 
 static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buffer)
@@ -667,12 +677,13 @@ static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buffer)
     *buffer = uv_buf_init(t->buffer, sizeof t->buffer);
 }
 
-/* Old versions and other servers close the connection when they cannot read what we say. */
+/* Handles a connection closed by the peer. During the handshake, this indicates an older version or a different kind of
+ * server. */
 static void on_end(struct connection *c)
 {
     struct transport *t = c->transport;
     if (!c->is_inbound && c->stage == STAGE_SHAKING)
-        tell_refusal(t, c->peer, "what listens at its address is no coordinator of this version: update it, or correct --raft-peers");
+        tell_refusal(t, c->peer, "the peer is not a coordinator of a compatible version; upgrade it, or correct --raft-peers");
     drop(c);
 }
 
@@ -690,7 +701,7 @@ static void on_read(uv_stream_t *stream, ssize_t got, const uv_buf_t *buffer)
     if (!c->is_closing && c->stage != STAGE_SHAKING) read_decrypted(c);
 }
 
-/* ---- dialling ---- */
+/* ---- outgoing connections ---- */
 
 static void introduce(struct connection *c)
 {
@@ -728,7 +739,8 @@ static void on_connected(uv_connect_t *connect, int status)
     else drop(c);
 }
 
-/* The kernel doubles its pauses between attempts: without a limit it would use a healed network only after as long as it was broken. */
+/* Connects with TCP_USER_TIMEOUT set. Without it, TCP's exponential backoff would delay recovery by about as long as
+ * the network outage lasted. */
 static int connect_to(struct connection *c, const struct sockaddr *address)
 {
     unsigned patience_ms = c->transport->options.silence_ms;
@@ -744,7 +756,7 @@ static void on_resolved(uv_getaddrinfo_t *lookup, int status, struct addrinfo *f
 {
     struct connection *c = lookup->data;
     c->is_looking_up = c->transport->is_looking_up = false;
-    if (c->tcp.data == NULL) free_connection(c);     /* closed meanwhile */
+    if (c->tcp.data == NULL) free_connection(c); /* The connection may have been closed during the lookup. */
     else if (!c->is_closing && (status != 0 || connect_to(c, found->ai_addr) != 0)) drop(c);
     uv_freeaddrinfo(found);
 }
@@ -760,13 +772,13 @@ static int look_up(struct connection *c, const char *host, uint16_t port)
     return 0;
 }
 
-/* false: not an address in digits. */
+/* Returns false if `host` is not a numeric IP address. */
 static bool parse_numeric(const char *host, uint16_t port, struct sockaddr_storage *out)
 {
     return uv_ip4_addr(host, port, (struct sockaddr_in *)out) == 0 || uv_ip6_addr(host, port, (struct sockaddr_in6 *)out) == 0;
 }
 
-/* In turns at the address that we were told and at the one that the peer gives for itself, if they differ. */
+/* Connects to a peer, alternating between its configured and advertised addresses if they differ. */
 static void dial(struct transport *t, struct peer *peer)
 {
     char host[URL_HOST_BYTES];
@@ -774,7 +786,7 @@ static void dial(struct transport *t, struct peer *peer)
     struct sockaddr_storage address;
     bool is_own_word = peer->own_address != NULL && (peer->address[0] == '\0' || peer->attempts++ % 2 == 1);
     if (url_split_address(is_own_word ? peer->own_address : peer->address, host, &port) != 0) {
-        peer->retry_at_ms = UINT64_MAX;              /* it has to dial us */
+        peer->retry_at_ms = UINT64_MAX; /* There is no usable address. Wait for the peer to connect. */
         return;
     }
     struct connection *c = new_connection(t, false);
@@ -784,7 +796,7 @@ static void dial(struct transport *t, struct peer *peer)
     if ((is_numeric ? connect_to(c, (const struct sockaddr *)&address) : look_up(c, host, port)) != 0) drop(c);
 }
 
-/* ---- accepting ---- */
+/* ---- incoming connections ---- */
 
 static void on_accept(uv_stream_t *listener, int status)
 {
@@ -795,7 +807,7 @@ static void on_accept(uv_stream_t *listener, int status)
     for (struct connection *other = t->connections; other != NULL; other = other->next) {
         if (other->peer != NULL) continue;
         strangers++;
-        oldest = other;                              /* new ones come first */
+        oldest = other; /* The list is ordered newest first. */
     }
     if (strangers > STRANGERS_MAX) drop(oldest);
     begin_tls(c);
@@ -803,7 +815,7 @@ static void on_accept(uv_stream_t *listener, int status)
     else (void)uv_tcp_nodelay(&c->tcp, 1);
 }
 
-/* ---- time ---- */
+/* ---- timeouts ---- */
 
 static void check(struct transport *t, struct connection *c, uint64_t now)
 {
@@ -819,12 +831,12 @@ static void check(struct transport *t, struct connection *c, uint64_t now)
     if (now - c->since_ms > (c->stage == STAGE_CONNECTING ? CONNECT_MS : HANDSHAKE_MS)) {
         drop(c);
     } else if (c->stage == STAGE_CONNECTING && c->peer->is_suspect && now - c->since_ms >= SUSPECT_MS) {
-        c->peer->is_suspect = false;                 /* said once */
+        c->peer->is_suspect = false; /* Report the peer only once. */
         t->options.on_gone(t->options.self, c->peer->id);
     }
 }
 
-/* When the loop was held, what came meanwhile is still to be read: nobody is given up for it. */
+/* Checks timeouts and reconnects. Timeouts are skipped if the loop stalled, because unread data may be waiting. */
 static void on_timer(uv_timer_t *timer)
 {
     struct transport *t = timer->data;
@@ -954,7 +966,8 @@ static void on_handle_closed(uv_handle_t *handle)
 struct transport *transport_open(const struct transport_options *options)
 {
     struct transport *t = mem_zalloc(sizeof *t);
-    (void)signal(SIGPIPE, SIG_IGN);                  /* libuv writes without MSG_NOSIGNAL: a peer's death would be ours */
+    /* libuv writes without MSG_NOSIGNAL, so a closed connection would otherwise kill this process. */
+    (void)signal(SIGPIPE, SIG_IGN);
     t->options = *options;
     t->options.bind = t->options.address = NULL;
     mem_replace(&t->bind, options->bind);

@@ -1,11 +1,13 @@
-/* Messages between coordinators. Each one dials every other one and sends on its own connection; the other direction carries one answer to
- * the greeting. So a connection has one writer, and its end means one thing.
+/* Carries Raft messages between coordinators. Loop thread only.
  *
- * A connection is TLS 1.3 with a pre-shared key (RFC 8446, section 4.2.11), made from the secret of the cluster: who dials proves that he has
- * it with his first message, else he is told nothing, and who is dialled with his answer, else he is sent nothing. Then everything is
- * encrypted, and nothing can be put in, repeated or left out. What is behind that is checked too (message_codec.h), before libraft sees it.
+ * Each coordinator connects to every peer and sends only on its outgoing connections. The reverse direction carries a
+ * single response to the initial greeting.
  *
- * Large snapshots go in parts between the other messages: they hold up no heartbeat. */
+ * Connections use TLS 1.3 with a pre-shared key derived from the cluster secret (RFC 8446, section 4.2.11). Both sides
+ * prove that they have the key before any Raft message is sent. TLS prevents eavesdropping, injection, replay and
+ * omission. Messages are also validated before they reach libraft (see message_codec.h).
+ *
+ * Snapshots are sent in chunks between other messages, so they do not delay heartbeats. */
 #pragma once
 
 #include <raft.h>
@@ -20,8 +22,9 @@
 
 #define TRANSPORT_GREETING_BYTES_MAX 512u
 
-/* An id has two parts: the number that users see, and above it what makes it another one each time its disk begins anew. For who has
- * forgotten his votes must not vote again under the same id. Of each number there is one peer. */
+/* Returns the user-visible node number, which is the low 16 bits of a Raft id. The upper bits are chosen randomly for
+ * each new data directory, because a node that lost its votes must not vote under the same id. There is at most one
+ * peer per number. */
 static inline uint32_t transport_number(raft_id id)
 {
     return (uint32_t)(id & 0xffff);
@@ -30,42 +33,50 @@ static inline uint32_t transport_number(raft_id id)
 struct transport;
 
 struct transport_options {
-    uv_loop_t *loop;                     /* borrowed, as `self` */
-    const char *bind;                    /* copied; numeric "address:port"; NULL: no port is opened */
-    const char *address;                 /* copied; "host:port" at which others reach us */
+    uv_loop_t *loop; /* borrowed */
+    const char *bind; /* Numeric "address:port" to listen on, or NULL for none. The string is copied. */
+    const char *address; /* The "host:port" advertised to peers. The string is copied. */
     raft_id id;
-    struct replog_key keys[REPLOG_KEYS_MAX];       /* the first one is shown, each is accepted */
+    /* Outgoing connections try the keys in order. Incoming connections may use any of them. */
+    struct replog_key keys[REPLOG_KEYS_MAX];
     unsigned keys_count;
-    unsigned silence_ms;                 /* a connection is given up after so long without a sign of life */
+    unsigned silence_ms; /* A connection is closed after this long without traffic. */
     void *self;
-    /* What we say of ourselves when we dial, and what is answered to it: opaque here, read by anybody on the way. on_greeting: false, and
-     * `answer` is a sentence that says why not; it may add the peer. on_answer comes before on_link. All three may be NULL. */
+    /* Optional handshake callbacks. `greet` builds an opaque greeting for an outgoing connection. The greeting is not
+     * encrypted. on_greeting handles a peer's greeting and may add the peer. To reject the peer, it writes the reason
+     * to `response` and returns false. on_response receives the peer's response before on_link is called. */
     void (*greet)(void *self, struct bytes_buffer *greeting);
     bool (*on_greeting)(void *self, raft_id peer, const char *address, struct bytes greeting, struct bytes_buffer *answer);
     void (*on_answer)(void *self, raft_id peer, struct bytes answer);
-    /* Takes the payload. server_id and server_address are the sender's, borrowed. Ids are whole ones, as the peer has proved them. */
+    /* Receives a message and takes ownership of its payload. server_id is the sender's full, authenticated Raft id.
+     * server_address is borrowed. */
     void (*on_message)(void *self, struct raft_message *message);
-    void (*on_link)(void *self, raft_id peer, bool is_up);       /* our connection to it was made or has ended */
-    /* Its process has ended: the connection broke, or never was, and nobody listens at its address. Said again while that lasts. */
+    /* Called when the outgoing connection to a peer opens or closes. */
+    void (*on_link)(void *self, raft_id peer, bool is_up);
+    /* Called when a peer's process appears to have exited because nothing listens at its address. Repeats while the
+     * peer is down. */
     void (*on_gone)(void *self, raft_id peer);
-    /* It answers, but does not talk to us: a sentence with the remedy. Once, until it does or says something else. */
+    /* Called when a peer rejects this node. `why` describes the problem and the fix. The same reason is reported only
+     * once until a connection succeeds. */
     void (*on_refused)(void *self, raft_id peer, const char *why);
 };
 
 struct transport *transport_open(const struct transport_options *options);
-/* ERR_INVALID, ERR_IO: *why gets a sentence. Without, we dial and are not dialled. Once it has worked it does nothing. */
+/* Starts accepting connections, unless already listening. Outgoing connections work without this call. Returns 0, or
+ * ERR_INVALID or ERR_IO with a message in *why. */
 MUST_CHECK int transport_listen(struct transport *transport, struct text_builder *why);
-/* Begins to dial the peer of that number there, in turns with the address that it gives for itself when it dials us: it may have moved. "":
- * only that. Known ones get another address. */
+/* Adds a peer or updates its address. The peer may have moved, so connection attempts alternate between `address` and
+ * the address that the peer advertises. If `address` is "", only the advertised address is used. */
 void transport_add_peer(struct transport *transport, raft_id peer, const char *address);
 void transport_remove_peer(struct transport *transport, raft_id peer);
 bool transport_has_peer(const struct transport *transport, raft_id peer);
-/* Where the peer says that it is, else where we were told; "" if neither is known. Borrowed. */
+/* Returns the peer's advertised address, or else its configured address, or "". The string is borrowed. */
 const char *transport_address(const struct transport *transport, raft_id peer);
 void transport_set_keys(struct transport *transport, const struct replog_key *keys, unsigned count);
-/* req->cb runs later, always, never in this call: 0 when the system has taken it, else RAFT_NOCONNECTION. req->cb NULL: nobody is told. */
+/* Queues a message. req->cb, if set, always runs after this call has returned. It receives 0 once the kernel has
+ * accepted the data, and RAFT_NOCONNECTION otherwise. */
 void transport_send(struct transport *transport, struct raft_io_send *req, const struct raft_message *message);
-/* Whether parts of a snapshot for this peer are still to be written. */
+/* True while snapshot chunks for this peer are waiting to be written. */
 bool transport_is_sending_snapshot(const struct transport *transport, raft_id peer);
-/* Everything that was sent is told first. Only on_closed frees. */
+/* Closes and frees the transport. All pending send callbacks run before on_closed. */
 void transport_close(struct transport *transport, void (*on_closed)(void *arg), void *arg);

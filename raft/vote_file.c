@@ -13,12 +13,12 @@
 #define PAGE_BYTES 4096u
 #define VOTE_PAGE 0u
 #define MARK_PAGE 2u
-#define VOTE_MAGIC UINT64_C(0x31455400e7bd5550)          /* "PU..", and the version of the format */
+#define VOTE_MAGIC UINT64_C(0x31455400e7bd5550) /* Starts with "PU" and ends with the format version. */
 #define MARK_MAGIC UINT64_C(0x314b524de7bd5550)
 
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "files and messages are little-endian");
 
-/* Both records begin with magic and sequence, and end with the checksum of what is in front of it. */
+/* Both record types start with a magic and a sequence number, and end with a checksum of the preceding bytes. */
 static uint32_t checksum(const void *record, size_t size)
 {
     return bytes_crc32c(0, record, size - sizeof(uint32_t));
@@ -31,7 +31,7 @@ static uint32_t stored_checksum(const void *record, size_t size)
     return sum;
 }
 
-/* Into *newest the sound one with the higher sequence; true if there is one. */
+/* Reads the newest valid record of a page pair into *newest. Returns false if neither page is valid. */
 static bool read_pages(const struct vote_file *f, unsigned page, uint64_t magic, void *newest, size_t size)
 {
     uint64_t best = 0, head[2];
@@ -59,7 +59,7 @@ static int renew_stamp(struct vote_file *f, struct text_builder *why)
     (void)snprintf(name, sizeof name, STAMP "%" PRIu64, ++f->stamp);
     int rc = f->disk->rename(f->disk->self, old, name);
     if (rc == -ENOENT && (rc = f->disk->open(f->disk->self, name, true)) >= 0) f->disk->close(f->disk->self, rc);
-    return rc >= 0 ? 0 : disk_error(why, "make", name, rc);
+    return rc >= 0 ? 0 : disk_error(why, "create", name, rc);
 }
 
 int vote_file_set(struct vote_file *f, uint64_t term, uint64_t vote, struct text_builder *why)
@@ -101,13 +101,13 @@ int vote_file_make(struct vote_file *f, const struct disk *disk, uint64_t node, 
 {
     *f = (struct vote_file){ .disk = disk, .vote = { .magic = VOTE_MAGIC, .node = node }, .mark = { .magic = MARK_MAGIC } };
     f->file = disk->open(disk->self, NAME, true);
-    if (f->file < 0) return disk_error(why, "make", NAME, f->file);
+    if (f->file < 0) return disk_error(why, "create", NAME, f->file);
     f->is_open = true;
     int rc = disk->identify(disk->self, f->file, f->vote.file);
-    rc = rc == 0 ? write_mark(f, (struct log_position){ 0 }, why) : disk_error(why, "look at", NAME, rc);
+    rc = rc == 0 ? write_mark(f, (struct log_position){ 0 }, why) : disk_error(why, "stat", NAME, rc);
     if (rc == 0) rc = write_mark(f, (struct log_position){ 0 }, why);
     if (rc == 0) rc = vote_file_set(f, 0, 0, why);
-    if (rc == 0 && (rc = disk->sync_names(disk->self)) != 0) rc = disk_error(why, "sync the folder of", NAME, rc);
+    if (rc == 0 && (rc = disk->sync_names(disk->self)) != 0) rc = disk_error(why, "sync the directory of", NAME, rc);
     if (rc != 0) vote_file_close(f);
     return rc;
 }
@@ -117,17 +117,16 @@ static int check_owner(struct vote_file *f, uint64_t node, struct text_builder *
     OWNED(disk_numbers) stamps = { 0 };
     uint64_t here[2] = { 0 };
     int rc = f->disk->identify(f->disk->self, f->file, here);
-    if (rc != 0) return disk_error(why, "look at", NAME, rc);
+    if (rc != 0) return disk_error(why, "stat", NAME, rc);
     if (f->vote.node != node) {
-        text_append_format(why, "the log belongs to node %" PRIu64 ", this is node %" PRIu64, f->vote.node, node);
+        text_append_format(why, "the log belongs to node %" PRIu64 ", but this is node %" PRIu64, f->vote.node, node);
         return ERR_CONFLICT;
     }
     rc = disk_numbers_find(f->disk, STAMP, &stamps, why);
     if (rc != 0) return rc;
     if (memcmp(here, f->vote.file, sizeof here) != 0 || stamps.count > 1) {
-        text_append_cstr(why, "the file " NAME " is a copy, which does not know what this node has promised since it was made (moving the folder within one "
-                              "file system is fine, copying it back is not): empty the folder, and it joins the group anew; if the others are gone, "
-                              "'perun coordinator recover'");
+        text_append_cstr(why, "the file " NAME " is a copy and may lack recent votes (a data directory can only be moved within one file system). "
+                                               "Empty the directory to rejoin the cluster, or run 'perun coordinator recover' if the other members are lost");
         return ERR_CONFLICT;
     }
     f->stamp = stamps.count == 0 ? 0 : stamps.items[0];
@@ -145,7 +144,7 @@ int vote_file_open(struct vote_file *f, const struct disk *disk, uint64_t node, 
     if (read_pages(f, VOTE_PAGE, VOTE_MAGIC, &f->vote, sizeof f->vote) && read_pages(f, MARK_PAGE, MARK_MAGIC, &f->mark, sizeof f->mark))
         rc = takes_copy ? 0 : check_owner(f, node, why);
     else
-        text_append_cstr(why, "the file " NAME " is damaged: what this node has promised cannot be known");
+        text_append_cstr(why, "the file " NAME " is damaged, so this node's earlier votes are unknown");
     if (rc != 0) vote_file_close(f);
     return rc;
 }

@@ -1,13 +1,20 @@
-/* What a voter must never forget: its term, its vote, and the mark: the last log entry that it has told anybody to be on its disk.
- * The file `vote`, four pages of 4096 bytes, each record in two of them, so that one may rot. A record fits into a sector, which a disk writes whole:
- *  - page 0 and 1: {who, term, vote}, both written at each change: the older of two would make a node vote twice;
- *  - page 2 and 3: the mark, in turns; written before an entry is acknowledged, synced a little later. After the death of the process it
- *    is exact, after a power cut it may be older: then a damaged end of the log may pass for a write that was cut off.
+/* Stores a node's term, vote and mark in the file `vote`. The mark is the last log position that the node has
+ * acknowledged.
  *
- * An older copy has forgotten promises, and is refused. Put in the place of the file it has another inode or time of birth. Written over the file
- * (cp) it has not; but beside it lies the empty file `stamp-N`, which gets the next name at each start, each vote, and the first mark after each
- * sync. The copy brings its own, and then there are two. A disk that is set back as a whole shows nothing.
- * One thread at a time, but for vote_file_sync_mark. */
+ * The file has four 4096-byte pages. Each record uses two pages, so one of them may be damaged. A record fits into a
+ * sector, which the disk writes atomically.
+ * - Pages 0 and 1 hold the node id, term and vote. Both are written on every change, because falling back to an older
+ *   record could make the node vote twice.
+ * - Pages 2 and 3 hold the mark and are written alternately. The mark is written before an entry is acknowledged and
+ *   synced shortly afterwards. It is exact after a process crash. After a power failure it may lag, so damage at the
+ *   end of the log can be mistaken for a torn write.
+ *
+ * A restored copy of the file may lack recent votes and is rejected. A replaced file is detected by its inode and
+ * creation time. A file overwritten in place is detected through the empty file `stamp-N`, which is renamed at each
+ * start, each vote and the first mark after each sync. Copying the directory back adds a second stamp file. A rollback
+ * of the whole disk cannot be detected.
+ *
+ * Use from one thread at a time, except for vote_file_sync_mark. */
 #pragma once
 
 #include <stdbool.h>
@@ -15,12 +22,12 @@
 
 #include "raft/disk.h"
 
-struct log_position {                    /* of an entry; 0, 0: before the first */
+struct log_position { /* Position of a log entry. {0, 0} precedes the first entry. */
     uint64_t term;
     uint64_t index;
 };
 
-/* As Raft compares logs (section 5.4.1): by the term of the last entry, then by its index. */
+/* Compares positions by term, then by index (Raft paper, section 5.4.1). */
 static inline bool log_position_is_before(struct log_position a, struct log_position b)
 {
     return a.term != b.term ? a.term < b.term : a.index < b.index;
@@ -29,7 +36,7 @@ static inline bool log_position_is_before(struct log_position a, struct log_posi
 struct vote_record {
     uint64_t magic, sequence;
     uint64_t node;
-    uint64_t file[2];                    /* inode and birth of this file: a copy of it has forgotten what came later */
+    uint64_t file[2]; /* Inode and creation time of the vote file, used to detect a restored copy. */
     uint64_t term, vote;
     uint32_t unused, checksum;
 };
@@ -40,7 +47,7 @@ struct mark_record {
     uint32_t unused, checksum;
 };
 
-struct vote_file {                       /* zeroed is closed */
+struct vote_file { /* A zeroed struct is closed. */
     const struct disk *disk;             /* borrowed */
     int file;
     bool is_open;
@@ -50,15 +57,19 @@ struct vote_file {                       /* zeroed is closed */
     struct mark_record mark;
 };
 
-/* Of node `node`. ERR_NOT_FOUND: there is none, and *why is as it was. ERR_CORRUPT: both pages are damaged; ERR_CONFLICT: another node's, or a
- * copy; `takes_copy`: to be read only, whosever it is. ERR_IO. */
+/* Opens the vote file of `node`. With `is_read_only`, a copy or another node's file is also accepted. Returns 0, ERR_IO
+ * or one of:
+ * - ERR_NOT_FOUND: the file does not exist. *why is unchanged.
+ * - ERR_CORRUPT: both pages of a record are damaged.
+ * - ERR_CONFLICT: the file belongs to another node or is a copy. */
 MUST_CHECK int vote_file_open(struct vote_file *file, const struct disk *disk, uint64_t node, bool takes_copy, struct text_builder *why);
-/* A new one: term 0, no vote. ERR_IO. */
+/* Creates a vote file with term 0 and no vote. Returns 0 or ERR_IO. */
 MUST_CHECK int vote_file_make(struct vote_file *file, const struct disk *disk, uint64_t node, struct text_builder *why);
 void vote_file_close(struct vote_file *file);
-/* On disk when it returns. ERR_IO. */
+/* Stores the term and vote durably. Returns 0 or ERR_IO. */
 MUST_CHECK int vote_file_set(struct vote_file *file, uint64_t term, uint64_t vote, struct text_builder *why);
-/* Entries up to `at` will be acknowledged; lower ones change nothing. */
+/* Advances the mark to `at`. Call before acknowledging that entry. An earlier position is ignored. Returns 0 or
+ * ERR_IO. */
 MUST_CHECK int vote_file_raise_mark(struct vote_file *file, struct log_position at, struct text_builder *why);
-/* May run beside the others. -errno. */
+/* Syncs the mark. May run concurrently with the other functions. Returns 0 or -errno. */
 MUST_CHECK int vote_file_sync_mark(const struct vote_file *file);
