@@ -1,3 +1,4 @@
+/* Creates, verifies and restores backup files. */
 #include "coordinator/backup.h"
 
 #include <inttypes.h>
@@ -19,20 +20,20 @@
 
 #define FILE_BEGIN "{\"t\":\"backup\","
 #define HASH_BYTES 32u
-#define END_BYTES (2 * HASH_BYTES + 1)   /* the last line: the hash in hexadecimal */
-#define FRAME_BYTES_MAX 4096u            /* all but the state */
+#define END_BYTES (2 * HASH_BYTES + 1) /* Length of the last line, which holds the checksum in hexadecimal. */
+#define FRAME_BYTES_MAX 4096u /* Space reserved for the header and the checksum. */
 #define SALT_BYTES 16u
 #define TAG_BYTES 16u
-#define NEW_NODE 1u                      /* number of the coordinator that a new group begins with */
+#define NEW_NODE 1u /* Node id of the first coordinator of a restored cluster. */
 
-struct head {                            /* the first line */
+struct head { /* The first line of a backup file. */
     uint32_t format;                     /* CONTROL_FORMAT of the state */
-    char *version;                       /* of the perun that made it */
+    char *version; /* The perun version that created the backup. */
     char *cluster_id;
-    uint64_t index;                      /* last entry in the state */
+    uint64_t index; /* Index of the last log entry that the snapshot includes. */
     uint64_t made_at_ms;
-    uint64_t bytes;                      /* between the first line and the last one */
-    char *salt;                          /* of the key; NULL: it is not encrypted, and has no secrets */
+    uint64_t bytes; /* Number of bytes between the header line and the checksum line. */
+    char *salt; /* Salt for key derivation. NULL if the backup is unencrypted and therefore has no secrets. */
 };
 
 static const struct fields *head_fields(void)
@@ -48,7 +49,7 @@ static const struct fields *head_fields(void)
     return &table;
 }
 
-/* The last line of a file that has all before it. */
+/* Computes the checksum line for the file content that precedes it. */
 static void end_of(struct bytes before, char out[END_BYTES + 1])
 {
     uint8_t hash[HASH_BYTES];
@@ -68,8 +69,9 @@ static struct key key_of(const char *passphrase, const char *salt)
     return key;
 }
 
-/* Appends `in` encrypted or decrypted by AES-256-GCM. `line`, the first one of the file, is authenticated too. Each file has a salt of its own, so a key
- * is used once. False: another passphrase, or another tag. */
+/* Encrypts or decrypts `in` with AES-256-GCM and appends the result to `out`. The header `line` is authenticated as
+ * additional data. Each file has a random salt, so a key and nonce are never reused. Returns false if the passphrase or
+ * the tag is wrong. */
 static bool cipher(struct bytes_buffer *out, bool is_encrypting, struct key key, struct text line, struct bytes in, uint8_t tag[TAG_BYTES])
 {
     int length;
@@ -86,19 +88,19 @@ static bool cipher(struct bytes_buffer *out, bool is_encrypting, struct key key,
     return is_good;
 }
 
-/* ---- making ---- */
+/* ---- Creating a backup ---- */
 struct making {
     uv_work_t work;
     struct control *control;
     struct process_copy copy;
     struct head head;
-    char *passphrase;                    /* NULL: without secrets */
+    char *passphrase; /* NULL for a backup without secrets. */
     struct bytes_buffer file;
     void (*done)(void *arg, struct bytes file);
     void *arg;
 };
 
-/* In the copy of the process, whose state may be changed. */
+/* Runs in the forked child, so masking secrets does not affect the coordinator's state. */
 static int write_state(void *self, struct bytes_buffer *out)
 {
     const struct making *making = self;
@@ -175,30 +177,30 @@ int backup_make(uv_loop_t *loop, struct control *control, const char *passphrase
     return 0;
 }
 
-/* ---- reading ---- */
+/* ---- Reading a backup ---- */
 static int refuse(int rc, struct text_builder *why, const char *what)
 {
     text_append_cstr(why, what);
     return rc;
 }
 
-/* The first line, and what lies between it and the last one. */
+/* Verifies the checksum, parses the header line and locates the body. */
 static int read_head(struct head *head, struct text *line, struct bytes *body, struct bytes file, struct text_builder *why)
 {
     struct text rest;
     struct json *json = NULL;
     struct json_error error;
     char end[END_BYTES + 1];
-    if (file.length == 0) return refuse(ERR_CORRUPT, why, "it is empty");
-    if (!text_starts_with(text_slice((const char *)file.data, file.length), FILE_BEGIN)) return refuse(ERR_CORRUPT, why, "it is no backup of perun");
-    if (!text_cut(text_slice((const char *)file.data, file.length), '\n', line, &rest)) return refuse(ERR_CORRUPT, why, "it was cut off: use another copy");
+    if (file.length == 0) return refuse(ERR_CORRUPT, why, "the file is empty");
+    if (!text_starts_with(text_slice((const char *)file.data, file.length), FILE_BEGIN)) return refuse(ERR_CORRUPT, why, "the file is not a perun backup");
+    if (!text_cut(text_slice((const char *)file.data, file.length), '\n', line, &rest)) return refuse(ERR_CORRUPT, why, "the backup is truncated. Use another copy");
     int rc = json_parse(&json, *line, &error) == 0 ? fields_read(json, head_fields(), head, NULL) : ERR_CORRUPT;
     json_free(json);
-    if (rc == 0 && (rest.length < END_BYTES || rest.length - END_BYTES < head->bytes)) return refuse(ERR_CORRUPT, why, "it was cut off: use another copy");
+    if (rc == 0 && (rest.length < END_BYTES || rest.length - END_BYTES < head->bytes)) return refuse(ERR_CORRUPT, why, "the backup is truncated. Use another copy");
     if (rc == 0 && rest.length - END_BYTES == head->bytes) end_of(bytes_of(file.data, file.length - END_BYTES), end);
     else rc = ERR_CORRUPT;
     if (rc != 0 || memcmp(end, file.data + file.length - END_BYTES, END_BYTES) != 0)
-        return refuse(ERR_CORRUPT, why, "it is damaged, its checksum is wrong: use another copy");
+        return refuse(ERR_CORRUPT, why, "the backup is damaged (checksum mismatch). Use another copy");
     *body = bytes_of(rest.data, head->bytes);
     return 0;
 }
@@ -225,10 +227,10 @@ static int read_state(struct control *control, struct bytes state, struct text_b
     if (scan.is_obsolete) return refuse_obsolete(scan.format, why);
     if (control_restore(control, state) == 0) return 0;
     return refuse(ERR_CORRUPT, why,
-                  "its checksum is right, but its state cannot be read: this is a bug, keep the file for the report");
+                  "the checksum is valid, but the state cannot be read. This is a bug. Keep the file for the report");
 }
 
-/* *control stays NULL if it is encrypted and there is no passphrase. */
+/* Parses a backup. Leaves *control NULL if the backup is encrypted and `passphrase` is NULL. */
 static int read_file(struct head *head, struct control **control, struct bytes file, const char *passphrase, struct text_builder *why)
 {
     struct text line;
@@ -237,20 +239,20 @@ static int read_file(struct head *head, struct control **control, struct bytes f
     int rc = read_head(head, &line, &body, file, why);
     if (rc != 0) return rc;
     if (head->format > CONTROL_FORMAT) {
-        text_append_format(why, "perun %s has made it, which is newer than this one (%s): use that", head->version, version_text());
+        text_append_format(why, "the backup was created by perun %s, which is newer than this version (%s). Use the newer version", head->version, version_text());
         return ERR_UNSUPPORTED;
     }
     if (control_format_is_obsolete(head->format)) return refuse_obsolete(head->format, why);
     if (head->salt != NULL && passphrase == NULL) return 0;
     bool is_open = head->salt == NULL || decrypt(&plain, head, line, body, passphrase);
     *control = control_new();
-    if (!is_open) rc = refuse(ERR_REFUSED, why, "it was encrypted with another passphrase");
+    if (!is_open) rc = refuse(ERR_REFUSED, why, "the backup was encrypted with a different passphrase");
     else rc = read_state(*control, head->salt == NULL ? body : bytes_buffer_view(&plain), why);
     bytes_buffer_free(&plain);
     return rc;
 }
 
-/* ---- what is in it ---- */
+/* ---- Describing and restoring a backup ---- */
 static void put_names(struct json_writer *w, const char *key, const struct map *map)
 {
     json_field_array(w, key);
@@ -303,7 +305,7 @@ int coordinator_backup(struct text file, const char *passphrase, const char *dat
     struct control *control = NULL;
     int rc = read_file(&head, &control, bytes_of(file.data, file.length), passphrase, why);
     if (rc == 0 && data_dir != NULL)
-        rc = control == NULL ? refuse(ERR_REFUSED, why, "it is encrypted: --passphrase-file names its passphrase") : restore(control, data_dir, why);
+        rc = control == NULL ? refuse(ERR_REFUSED, why, "the backup is encrypted. Provide its passphrase with --passphrase-file") : restore(control, data_dir, why);
     if (rc == 0) describe(&head, control, about);
     control_free(control);
     fields_free(head_fields(), &head);

@@ -1,5 +1,6 @@
-/* A backup: the replicated state in one file. A line that says what it is, the snapshot (coordinator/control/snapshot.h), encrypted if secrets are in
- * it, and a line with the SHA-256 of both. How it is read and restored: coordinator_backup in node.h. */
+/* Creates backups of the replicated state. A backup file consists of a JSON header line, a snapshot
+ * (coordinator/control/snapshot.h), and a line with the SHA-256 of both. The snapshot is encrypted if it includes
+ * secrets. To read or restore a backup, see coordinator_backup in node.h. */
 #pragma once
 
 #include <uv.h>
@@ -8,6 +9,9 @@
 #include "common/base/macros.h"
 #include "coordinator/control/state.h"
 
-/* Of the state of now, made beside the loop: by a copy of the process, then in a thread. `passphrase` (copied) NULL: without secrets. done runs once, on
- * the loop; it gets nothing if that copy died. ERR_FULL: the system has no room for one, and done never runs. */
+/* Starts a backup of the current state. A forked child serializes the state and a pool thread builds the file, so the
+ * event loop is not blocked. `passphrase` is copied. If it is NULL, the backup omits secrets.
+ *
+ * `done` runs once on the event loop and borrows `file`, which is empty if the child failed or the state is too large.
+ * Returns ERR_FULL if the fork fails, in which case `done` is not called. */
 MUST_CHECK int backup_make(uv_loop_t *loop, struct control *control, const char *passphrase, void (*done)(void *arg, struct bytes file), void *arg);

@@ -1,3 +1,4 @@
+/* Loads the cluster secret and derives the Raft and HTTP keys from it. */
 #include "coordinator/cluster_secret.h"
 
 #include <errno.h>
@@ -16,9 +17,9 @@
 #define FILE_BYTES_MAX 4096u
 #define HASH_BYTES 32u
 
-_Static_assert(REPLOG_KEYS_MAX == SEAL_KEYS_MAX, "each secret makes one of both");
+_Static_assert(REPLOG_KEYS_MAX == SEAL_KEYS_MAX, "each secret yields one Raft key and one HTTP key");
 
-/* ---- from a secret to keys ---- */
+/* ---- Key derivation ---- */
 
 static void derive(struct text secret, const char *purpose, uint8_t out[HASH_BYTES])
 {
@@ -61,9 +62,10 @@ static void from_api_keys(struct cluster_secret *out, const struct auth_keys *ke
     explicit_bzero(own, sizeof own);
 }
 
-/* ---- the file ---- */
+/* ---- The secret file ---- */
 
-/* Written aside and linked, so that of several processes that begin together one makes it, and the others read it whole. */
+/* Creates the secret file atomically by linking a temporary file. If several processes start at once, one of them
+ * creates the file and the others read its complete content. */
 static int make_file(const char *path, struct text_builder *why)
 {
     char text[2 * HASH_BYTES + 2];
@@ -74,7 +76,7 @@ static int make_file(const char *path, struct text_builder *why)
     int file = open(text_builder_cstr(&aside), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     bool is_written = file >= 0 && write(file, text, sizeof text - 1) == (ssize_t)(sizeof text - 1) && fsync(file) == 0;
     int rc = is_written && (link(text_builder_cstr(&aside), path) == 0 || errno == EEXIST) ? 0 : ERR_IO;
-    if (rc != 0) text_append_format(why, "the secret of the cluster cannot be written to %s: %s", path, strerror(errno));
+    if (rc != 0) text_append_format(why, "cannot write the cluster secret to %s: %s", path, strerror(errno));
     if (file >= 0) (void)close(file);
     if (file >= 0) (void)unlink(text_builder_cstr(&aside));
     text_builder_free(&aside);
@@ -90,14 +92,14 @@ static int parse(struct cluster_secret *out, struct text content, const char *pa
         line = text_trim(line);
         if (line.length == 0) continue;
         if (line.length < CLUSTER_SECRET_BYTES_MIN || out->count == 2) {
-            text_append_format(why, "%s must have one secret of at least %u characters, or two of them, a line each, while one replaces the other", path,
+            text_append_format(why, "%s must contain one secret of at least %u characters, or two such secrets on separate lines during a rotation", path,
                                CLUSTER_SECRET_BYTES_MIN);
             return ERR_INVALID;
         }
         add(out, line);
     }
     if (out->count > 0) return 0;
-    text_append_format(why, "%s is empty: remove it, and a secret is made", path);
+    text_append_format(why, "%s is empty. Delete the file to generate a new secret", path);
     return ERR_INVALID;
 }
 
@@ -105,7 +107,7 @@ static int read_file(struct cluster_secret *out, const char *path, struct text_b
 {
     OWNED(text_builder) content = { 0 }, cause = { 0 };
     int rc = file_read(open(path, O_RDONLY | O_CLOEXEC), FILE_BYTES_MAX, &content, &cause);
-    if (rc != 0) text_append_format(why, "the secret of the cluster cannot be read from %s: %s", path, text_builder_cstr(&cause));
+    if (rc != 0) text_append_format(why, "cannot read the cluster secret from %s: %s", path, text_builder_cstr(&cause));
     else rc = parse(out, text_builder_view(&content), path, why);
     if (content.data != NULL) explicit_bzero(content.data, content.length);
     return rc;

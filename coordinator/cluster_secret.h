@@ -1,8 +1,11 @@
-/* What makes a process a member of the cluster: a secret that all coordinators share. From it come the keys that authenticate them, on
- * the Raft port and by HTTP; the secret itself is never sent.
- *  - --cluster-secret-file names a file of one or two secrets, a line each: two while one replaces the other. It is made if it is missing.
- *  - Without it the keys of administrators are secrets, which all coordinators share anyway.
- *  - Without those everybody is an administrator, and everybody who reaches the Raft port a member. */
+/* The cluster secret, which all coordinators share. The keys that authenticate coordinators on the Raft port and over
+ * HTTP are derived from it with HMAC-SHA256. The secret itself is never sent. It comes from the first of these sources
+ * that applies:
+ * - The file named by --cluster-secret-file, which is created if missing. It holds one secret, or two on separate lines
+ *   during a rotation.
+ * - The admin API keys, which all coordinators already share.
+ * - A public constant, if no API keys are configured. Any process that reaches the Raft port can then act as a
+ *   member. */
 #pragma once
 
 #include "common/base/text.h"
@@ -11,15 +14,17 @@
 
 #define CLUSTER_SECRET_BYTES_MIN 32u
 
-struct cluster_secret {                  /* no memory of its own; cluster_secret_forget wipes it */
+struct cluster_secret { /* Owns no heap memory. Erase it with cluster_secret_wipe. */
     struct replog_key raft[REPLOG_KEYS_MAX];
-    struct seal_keys http;               /* of the same number */
+    struct seal_keys http; /* One key per secret, as in `raft`. */
     unsigned count;
-    bool is_open;                        /* anybody can make these keys */
-    bool is_new;                         /* its file was not there */
-    bool is_own;                         /* nobody else can: no key is one of an administrator */
+    bool is_open; /* No secret is configured, so anyone can derive these keys. */
+    bool is_new; /* The secret file was just created. */
+    /* API keys exist, but none is an admin key. The secret is then random, and no other coordinator has it. */
+    bool is_own;
 };
 
-/* `path` NULL: from the keys. ERR_INVALID, ERR_IO: *why gets a sentence without any secret in it. */
+/* Loads the secret from `path`, or derives it from the admin keys if `path` is NULL. May block on file I/O. On
+ * ERR_INVALID or ERR_IO, appends a message to `why` that contains no secret. */
 MUST_CHECK int cluster_secret_read(struct cluster_secret *out, const char *path, const struct auth_keys *keys, struct text_builder *why);
 void cluster_secret_forget(struct cluster_secret *secret);

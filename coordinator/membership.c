@@ -1,3 +1,4 @@
+/* Joins a Raft cluster, and recovers a cluster that has lost its majority. */
 #include "coordinator/membership.h"
 
 #include <inttypes.h>
@@ -17,7 +18,7 @@
 
 struct answer {
     bool is_done;
-    unsigned status;                     /* 0: none came */
+    unsigned status; /* HTTP status, or 0 if there was no response. */
     struct text_builder body;
 };
 
@@ -58,17 +59,18 @@ static void take_members(struct node_config *config, const struct json *answer)
     }
 }
 
-/* 0: it is taken in; ERR_BUSY: to be asked again. */
+/* Returns 0 if this node was accepted, ERR_REFUSED if it was rejected, and ERR_BUSY if the request should be
+ * retried. */
 static int judge(struct node_config *config, const char *member, const struct answer *answer, struct text_builder *why)
 {
     struct json *body = NULL;
     int rc = json_parse(&body, text_builder_view(&answer->body), NULL) != 0 ? ERR_BUSY : 0;
     bool is_refused = answer->status >= 400 && answer->status < 500 && answer->status != 421 && answer->status != 429;
     if (answer->status == 401 || answer->status == 403) {
-        text_append_format(why, "%s has another secret: give this coordinator the same --cluster-secret-file, or the same admin key", member);
+        text_append_format(why, "%s uses a different cluster secret. Give this coordinator the same --cluster-secret-file or the same admin key", member);
         rc = ERR_REFUSED;
     } else if (is_refused) {
-        text_append_format(why, "%s does not take this coordinator in: %s", member, json_text_or(body, "error", "it does not say why"));
+        text_append_format(why, "%s rejected the join request: %s", member, json_text_or(body, "error", "no reason given"));
         rc = ERR_REFUSED;
     } else if (answer->status != 202) {
         rc = ERR_BUSY;
@@ -99,7 +101,7 @@ int join_group(struct node_config *config, struct text_builder *why)
     struct net_loop *loop;
     if (!o->ephemeral && replog_stored_id(o->data_dir) != 0) return 0;
     if (config->raft_address[0] == '\0' || config->raft_bind == NULL) {
-        text_append_cstr(why, "the others must be able to reach this coordinator: give it --advertise-address, and a --port that is not 0");
+        text_append_cstr(why, "other coordinators must be able to reach this coordinator. Set --advertise-address and a nonzero --port");
         return ERR_INVALID;
     }
     if (config->own_url == NULL) config->own_url = node_config_url(o, (unsigned)o->port);
@@ -126,15 +128,19 @@ int coordinator_recover(const char *data_dir, const char *raft_address, bool is_
     }
     uint32_t id = replog_stored_id(data_dir);
     printf("The log of coordinator %u in %s ends at entry %" PRIu64 " of term %" PRIu64 ".\n", id, data_dir, index, term);
-    if (damage.length > 0) printf("It is damaged: %s. What came behind that is not in it.\n", text_builder_cstr(&damage));
+    if (damage.length > 0) printf("The log is damaged: %s. Entries after the damage are not included.\n", text_builder_cstr(&damage));
     if (is_loss_accepted) {
-        printf("The coordinator is a group of its own now, with everything up to there. Start it as before; the others join when they start with an\n"
-               "empty data directory. What was there before is in %s/raft.old-*.\n", data_dir);
+        printf("This coordinator now forms a single-node cluster with all entries up to that point.\n"
+               "Start it as before. The other coordinators join when they start with an empty data directory.\n"
+               "The previous data is saved in %s/raft.old-*.\n", data_dir);
         return 0;
     }
-    printf("\nThis is for a group of which more than half is gone for good, disks included. This coordinator would become a group of its own, with what\n"
-           "its log has; writes that only others had are lost. So look at each one that is left in this way, and take the one with the highest term, of\n"
-           "these the one with the highest entry. All others must be stopped, and empty when they start again. Then add --accept-loss.\n");
+    printf("\nUse recovery only if a majority of the coordinators and their disks are permanently lost.\n"
+           "Recovery turns this coordinator into a single-node cluster. Writes missing from its log are lost.\n"
+           "  1. Run this command on each surviving coordinator.\n"
+           "  2. Choose the coordinator with the highest term. On a tie, choose the highest entry.\n"
+           "  3. Stop all other coordinators. Empty their data directories before restarting them.\n"
+           "  4. Run this command again on the chosen coordinator with --accept-loss.\n");
     return 2;
 }
 

@@ -1,3 +1,4 @@
+/* Startup, event handling and shutdown of a coordinator. */
 #include "coordinator/node.h"
 
 #include <inttypes.h>
@@ -19,17 +20,17 @@
 
 #define TICK_MS 100u
 #define HANDOVER_MS 2000u
-#define LAST_CALL_MS 1000u               /* for requests in flight when the process stops */
+#define LAST_CALL_MS 1000u /* Time that requests in flight get to finish during shutdown. */
 #define LAST_CALL_STEP_MS 10u
 #define EXIT_USAGE_CODE 2
 #define NICENESS (-10)
 
-/* ---- the machine of the log ---- */
-/* Skipping what others apply would make this coordinator's state another one. */
+/* ---- Raft state machine callbacks ---- */
+/* Exits if a command or snapshot is too new for this version. Skipping it would make this node's state diverge. */
 static void exit_if_incompatible(int rc)
 {
     if (rc != ERR_UNSUPPORTED && rc != ERR_OBSOLETE) return;
-    const char *cause = "the group is newer than this coordinator: update it";
+    const char *cause = "the cluster uses a newer format than this coordinator supports. Upgrade this coordinator";
     if (rc == ERR_OBSOLETE) cause = "the cluster uses an older, unsupported format: use the cluster's perun version";
     log_event(EVENT_RAFT_FATAL, "cause=%s", log_quote(cause));
     _exit(1);
@@ -61,10 +62,10 @@ static void on_fatal(void *self, const char *what)
 {
     (void)self;
     log_event(EVENT_RAFT_FATAL, "cause=%s", log_quote(what));
-    _exit(1);                                              /* Raft survives a dead node, not a wrong one */
+    _exit(1); /* Raft tolerates a crashed node, but not a node that continues with incorrect state. */
 }
 
-/* ---- something changed ---- */
+/* ---- Reacting to changes ---- */
 static void follow_leadership(struct node *node)
 {
     struct replog_status status;
@@ -129,7 +130,7 @@ static void on_pod_gone(void *self, const char *host)
     node_wake(node);
 }
 
-/* A session came or went. */
+/* Called when a worker session opens or closes. */
 static void on_sessions(void *self)
 {
     struct node *node = self;
@@ -162,13 +163,14 @@ static void on_apply_seen(void *self, double seconds)
     if (node->api != NULL) cluster_metrics_apply(node->api, seconds);
 }
 
-/* An election takes less; who waited for a leader so long is refused. */
+/* Logs once if there has been no leader for LIMIT_LEADER_WAIT_MS. That is longer than a normal election, and requests
+ * start to fail at that point. */
 static void say_standstill(struct node *node)
 {
     uint64_t since_ms = node->backend.leaderless_since_ms;
     if (node->is_standstill_said || since_ms == 0 || clock_wall_ms() < since_ms + LIMIT_LEADER_WAIT_MS) return;
     node->is_standstill_said = true;
-    log_event(EVENT_LEADER_MISSING, "remedy=%s", log_quote("start coordinators until more than half of them run"));
+    log_event(EVENT_LEADER_MISSING, "remedy=%s", log_quote("start enough coordinators to form a majority"));
 }
 
 static void on_tick(void *arg)
@@ -189,7 +191,7 @@ static void on_tick(void *arg)
     node_wake(node);
 }
 
-/* ---- the end ---- */
+/* ---- Shutdown and signals ---- */
 static void on_log_closed(void *arg)
 {
     net_loop_stop(((struct node *)arg)->loop);
@@ -220,12 +222,13 @@ static void on_last_call(void *arg)
     if (api_is_idle(node->api) || (is_over && node->is_last_call_over)) {
         close_server(node);
     } else if (is_over) {
-        node->is_last_call_over = true;            /* answers of now leave until the next step */
+        node->is_last_call_over = true; /* Allow one more timer interval for sending the final responses. */
         requests_end_waits(node->api);
     }
 }
 
-/* Leadership is gone or was never ours: requests in flight get their answer, then the port closes. */
+/* Called after the leadership transfer, if there was one. Lets requests in flight finish and then closes the HTTP
+ * port. */
 static void begin_last_call(void *arg, int status, uint64_t index, int result)
 {
     struct node *node = arg;
@@ -268,7 +271,8 @@ static void reload_keys(struct node *node)
     if (node_config_keys(node->config.options, &keys, &node->config.secret, &why) == 0) {
         auth_keys_free(&node->backend.keys);
         node->backend.keys = keys;
-        api_events_stream_stop(node->api);                /* whose key is gone hears no more; the others come again */
+        /* Disconnect all streams, so that revoked keys lose access. Clients with valid keys reconnect. */
+        api_events_stream_stop(node->api);
         node->backend.peer_keys = node->config.secret.http;
         if (node->log != NULL) replog_set_keys(node->log, node->config.secret.raft, node->config.secret.count);
     } else {
@@ -284,13 +288,15 @@ static void on_signal(void *arg, int signal_number)
     else stop(node);
 }
 
-/* ---- the beginning ---- */
+/* ---- Startup ---- */
 static uint64_t seconds_ms(double seconds)
 {
     return (uint64_t)(seconds * 1000 + 0.5);
 }
 
-/* 7.5 intervals before a worker is given up, so who asks for patience gets it here, too; but two signs of life must be missing. */
+/* Returns how long a worker may be silent before it is suspected to have failed. This is 7.5 ping intervals before it
+ * is declared lost, so a higher --ping-misses also delays suspicion. The minimum is 2.5 intervals, which means two
+ * missed pings. */
 static uint32_t suspicion_ms(const struct coordinator_options *o)
 {
     uint64_t half_intervals = o->ping_misses > 10 ? 2 * o->ping_misses - 15 : 5;
@@ -369,13 +375,12 @@ static void warn_about_config(const struct node *node)
     const struct coordinator_options *o = node->config.options;
     bool is_loopback = strncmp(o->bind, "127.", 4) == 0 || strcmp(o->bind, "::1") == 0;
     if (node->backend.keys.count == 0 && !is_loopback)
-        log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote("no API key is set: everybody who reaches the port is an admin"));
+        log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote("no API key is set, so anyone who can reach the port has admin access"));
     if (auth_has_role(&node->backend.keys, API_ROLE_OPERATOR) && !auth_has_role(&node->backend.keys, API_ROLE_WORKER))
-        log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote("no key has the role worker: those of operators can bring in workers, which get the "
-                                                              "passwords of connectors"));
+        log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote("no API key has the worker role, so operator keys can register workers and receive connector passwords"));
     if ((node->config.peers_count > 1 || node->config.is_joining) && node->config.secret.is_open && !is_loopback)
-        log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote("the cluster has no secret: everybody who reaches the Raft port is a member; set "
-                                                              "--cluster-secret-file, or an API key"));
+        log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote("no cluster secret is set, so anyone who can reach the Raft port can act as a member. "
+                                                              "Set --cluster-secret-file or an API key"));
 }
 
 static void tell_how_to_join(const struct node *node)
@@ -424,7 +429,7 @@ int node_open(struct node *node, uint64_t seed, struct text_builder *why)
     return rc;
 }
 
-/* What was opened is closed in order; the loop runs until that is done. */
+/* Stops the components that were opened, and runs the event loop until they have closed. */
 void node_abandon(struct node *node)
 {
     struct replog *log = node->log;
@@ -476,8 +481,8 @@ static void configure_log(const struct node_config *config)
     log_configure(&log);
 }
 
-/* Workers and members count as lost when they are not heard in time: where the system allows it, those who work much do not keep the
- * one waiting who listens. A priority that somebody chose stays. */
+/* Raises the scheduling priority if the system permits it. A coordinator that is starved of CPU would miss heartbeats
+ * and treat healthy nodes as lost. An explicitly set priority is left unchanged. */
 static void take_precedence(void)
 {
     if (getpriority(PRIO_PROCESS, 0) == 0) (void)setpriority(PRIO_PROCESS, 0, NICENESS);
@@ -498,7 +503,7 @@ int coordinator_main(const struct coordinator_options *options)
         node_config_free(&node.config);
         return fail_start(&why, 1);
     }
-    configure_log(&node.config);                     /* the group may have given it its number */
+    configure_log(&node.config); /* Joining may have assigned a new node id. */
     if (node_open(&node, rng_seed_from_system(), &why) == 0) {
         net_loop_run(node.loop);
         log_event(EVENT_STOPPED, "%s", "");

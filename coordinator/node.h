@@ -1,4 +1,5 @@
-/* The composition root of a coordinator: opens loop, log, state, sessions and API in order, wires them, and closes them again. */
+/* Entry points of the coordinator. The node creates the event loop, Raft log, replicated state, worker sessions and
+ * API, connects them, and shuts them down. These functions block and are called from the main thread. */
 #pragma once
 
 #include "common/base/options.h"
@@ -12,11 +13,13 @@ struct coordinator_options {
 extern const struct option coordinator_option_table[];
 extern const size_t coordinator_option_count;
 
-/* Runs until a signal ends it. The exit code of the process: 0 stopped, 1 cannot start or the log failed, 2 wrong options. */
+/* Runs a coordinator until a signal stops it. Returns the exit status, which is 0 after a graceful shutdown, 1 if
+ * startup or the Raft log failed, and 2 for invalid options. */
 int coordinator_main(const struct coordinator_options *options);
-/* `perun coordinator recover`: says what it costs, and does it if that is accepted. Returns the exit code. */
+/* Implements `perun coordinator recover`. Prints where the Raft log ends. If is_loss_accepted is set, also turns the
+ * data directory into that of a single-node cluster. Returns the exit status. */
 int coordinator_recover(const char *data_dir, const char *raft_address, bool is_loss_accepted);
-/* `perun backup inspect` and `restore`: checks a backup and appends what is in it as JSON (section 8.3 of docs/api.md) to *about. `data_dir` not NULL:
- * makes that, which must be empty or missing, the data directory of the first coordinator of a new group, which goes on with it. `passphrase` NULL: none
- * is known. An error has a sentence in *why. */
+/* Implements `perun backup inspect` and `perun backup restore`. Verifies the backup and appends a JSON summary to
+ * *about. If `data_dir` is not NULL, also restores the backup there for the first coordinator of a new cluster. That
+ * directory must be empty or missing. `passphrase` may be NULL. On error, appends the reason to `why`. */
 MUST_CHECK int coordinator_backup(struct text file, const char *passphrase, const char *data_dir, struct text_builder *about, struct text_builder *why);

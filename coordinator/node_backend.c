@@ -1,4 +1,5 @@
-/* What sessions and API see of this process, over the replicated log: they know of raft/ only its status, raft/ knows nothing of them. */
+/* Implements struct backend, through which the sessions and the API use the Raft log without depending on its
+ * implementation. */
 #include "coordinator/node_internal.h"
 
 #include "common/base/clock.h"
@@ -7,7 +8,7 @@
 #include "coordinator/sandbox.h"
 #include "coordinator/trial.h"
 
-/* ---- proposing ---- */
+/* ---- Proposals ---- */
 static int propose(void *self, const struct command *command, uint32_t timeout_ms, replog_done_fn done, void *arg)
 {
     struct node *node = self;
@@ -23,7 +24,7 @@ static int barrier(void *self, uint32_t timeout_ms, replog_done_fn done, void *a
     return node->log == NULL ? ERR_CLOSED : replog_barrier(node->log, timeout_ms, done, arg);
 }
 
-/* ---- status ---- */
+/* ---- Status and other services ---- */
 static void status(void *self, struct replog_status *out)
 {
     const struct node *node = self;

@@ -1,3 +1,4 @@
+/* Validates the coordinator's options and derives its configuration. */
 #include "coordinator/node_config.h"
 
 #include <fcntl.h>
@@ -18,19 +19,19 @@ const struct option coordinator_option_table[] = {
 };
 const size_t coordinator_option_count = ARRAY_COUNT(coordinator_option_table);
 
-/* ---- peers ---- */
+/* ---- Peers ---- */
 static int read_peers(struct node_config *config, struct text_builder *why)
 {
     const struct option_list *list = &config->options->raft_peers;
     const char *problem = "";
     if (list->count > LIMIT_RAFT_NODES_MAX) {
-        text_append_format(why, "--raft-peers names more than %u members", LIMIT_RAFT_NODES_MAX);
+        text_append_format(why, "--raft-peers lists more than %u members", LIMIT_RAFT_NODES_MAX);
         return ERR_INVALID;
     }
     for (size_t i = 0; i < list->count; i++) {
         struct node_peer *peer = &config->peers[config->peers_count];
         if (peer_url_parse(list->items[i], &peer->url, &peer->raft_address, &problem) != 0) {
-            text_append_format(why, "--raft-peers: '%s' %s; a member is http://host:port or http://host:port#raft-port", list->items[i], problem);
+            text_append_format(why, "--raft-peers: '%s' %s. Use http://host:port or http://host:port#raft-port", list->items[i], problem);
             return ERR_INVALID;
         }
         peer->id = (uint32_t)i + 1;
@@ -39,7 +40,7 @@ static int read_peers(struct node_config *config, struct text_builder *why)
     return 0;
 }
 
-/* ---- the own place ---- */
+/* ---- This node's id and address ---- */
 static const struct node_peer *own_peer(const struct node_config *config)
 {
     for (uint32_t i = 0; i < config->peers_count; i++)
@@ -53,7 +54,7 @@ static int read_own_id(struct node_config *config, struct text_builder *why)
     uint64_t id = o->raft_node_id;
     uint32_t stored = o->ephemeral ? 0 : replog_stored_id(o->data_dir);
     if (config->peers_count > 0 && (id == 0 || id > config->peers_count)) {
-        text_append_format(why, "--raft-node-id must be the own place in --raft-peers, from 1 to %u", config->peers_count);
+        text_append_format(why, "--raft-node-id must be this node's position in --raft-peers, from 1 to %u", config->peers_count);
         return ERR_INVALID;
     }
     if (id > LIMIT_RAFT_NODES_MAX) {
@@ -61,7 +62,7 @@ static int read_own_id(struct node_config *config, struct text_builder *why)
         return ERR_INVALID;
     }
     if (o->raft_join && id == 0 && stored == 0) {
-        text_append_cstr(why, "--raft-join needs the number that perun members add will name: --raft-node-id");
+        text_append_cstr(why, "--raft-join requires --raft-node-id. Use the same id in `perun members add`");
         return ERR_INVALID;
     }
     config->id = id != 0 ? (uint32_t)id : stored != 0 ? stored : 1;
@@ -69,7 +70,8 @@ static int read_own_id(struct node_config *config, struct text_builder *why)
     return 0;
 }
 
-/* Where the other coordinators find this one: at the host of its URL. */
+/* Derives the Raft listen address and the advertised Raft address. The advertised address uses the host of this node's
+ * URL. */
 static void make_raft_address(struct node_config *config)
 {
     const struct coordinator_options *o = config->options;
@@ -89,7 +91,7 @@ static void make_raft_address(struct node_config *config)
     config->raft_address = text_builder_take(&address);
 }
 
-/* ---- keys ---- */
+/* ---- API keys ---- */
 static int read_api_keys(const struct coordinator_options *options, struct auth_keys *out, struct text_builder *why)
 {
     OWNED(text_builder) file = { 0 }, cause = { 0 };
@@ -109,18 +111,18 @@ int node_config_keys(const struct coordinator_options *options, struct auth_keys
     int rc = read_api_keys(options, keys, why);
     if (rc == 0) rc = cluster_secret_read(secret, options->cluster_secret_file, keys, why);
     if (rc == 0 && secret->is_own && (options->raft_peers.count > 1 || options->raft_join || options->join.count > 0)) {
-        text_append_cstr(why, "no key is one of an administrator, and whoever has another one must not be a coordinator: set --cluster-secret-file");
+        text_append_cstr(why, "the key file has no admin key to derive the cluster secret from. Set --cluster-secret-file");
         rc = ERR_INVALID;
     }
     if (rc != 0) auth_keys_free(keys);
     return rc;
 }
 
-/* ---- all of it ---- */
+/* ---- Option validation ---- */
 static const char *times_problem(const struct coordinator_options *o)
 {
     if (o->heartbeat_interval < 0.001 || o->heartbeat_timeout <= o->heartbeat_interval || o->heartbeat_timeout > LIMIT_OPTION_SECONDS_MAX)
-        return "--heartbeat-timeout must be above --heartbeat-interval, that at least 0.001, and both at most 2592000";
+        return "--heartbeat-timeout must be greater than --heartbeat-interval, and both must be from 0.001 to 2592000";
     if (o->reconnect_grace < 0 || o->reconnect_grace > LIMIT_OPTION_SECONDS_MAX) return "--reconnect-grace must be from 0 to 2592000";
     if (o->worker_forget_after < 0 || o->worker_forget_after > LIMIT_OPTION_SECONDS_MAX) return "--worker-forget-after must be from 0 to 2592000";
     if (o->worker_remove_after < 0 || o->worker_remove_after > LIMIT_OPTION_SECONDS_MAX) return "--worker-remove-after must be from 0 to 2592000";
@@ -142,13 +144,13 @@ static const char *options_problem(const struct coordinator_options *o)
         return "--advertise-address must be a URL such as http://c1:9100";
     if (o->port > UINT16_MAX) return "--port must be from 0 to 65535";
     if (o->rate_limit > LIMIT_RATE_LIMIT_MAX) return "--rate-limit must be at most 1000000";
-    if ((o->tls_cert == NULL) != (o->tls_key == NULL)) return "--tls-cert and --tls-key go together";
-    if ((o->tls_client_cert == NULL) != (o->tls_client_key == NULL)) return "--tls-client-cert and --tls-client-key go together";
+    if ((o->tls_cert == NULL) != (o->tls_key == NULL)) return "--tls-cert and --tls-key must be used together";
+    if ((o->tls_client_cert == NULL) != (o->tls_client_key == NULL)) return "--tls-client-cert and --tls-client-key must be used together";
     if (o->scaling_min_workers > o->scaling_max_workers || o->scaling_max_workers > LIMIT_WORKERS_MAX)
-        return "--scaling-min-workers must not be above --scaling-max-workers, and that not above 1000";
+        return "--scaling-max-workers must be at least --scaling-min-workers and at most 1000";
     if (o->scaling_down_threshold < 0 || o->scaling_up_threshold <= o->scaling_down_threshold)
-        return "--scaling-up-threshold must be above --scaling-down-threshold, and both from 0";
-    if (o->join.count > 0 && (o->raft_join || o->raft_peers.count > 0)) return "--join, --raft-join and --raft-peers exclude each other";
+        return "--scaling-up-threshold must be greater than --scaling-down-threshold, and neither may be negative";
+    if (o->join.count > 0 && (o->raft_join || o->raft_peers.count > 0)) return "--join, --raft-join and --raft-peers are mutually exclusive";
     char host[URL_HOST_BYTES];
     uint16_t port;
     return o->raft_bind != NULL && url_split_address(o->raft_bind, host, &port) != 0 ? "--raft-bind must be an address and a port" : NULL;
@@ -168,7 +170,7 @@ static int check_log(const struct coordinator_options *o, struct text_builder *w
     enum log_level level;
     enum log_format format;
     if (log_level_parse(o->log_level, &level) && log_format_parse(o->log_format, &format)) return 0;
-    text_append_cstr(why, "--log-level is error, warn, info or debug, --log-format text or json");
+    text_append_cstr(why, "--log-level must be error, warn, info or debug, and --log-format must be text or json");
     return ERR_INVALID;
 }
 

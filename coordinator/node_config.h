@@ -1,4 +1,5 @@
-/* The options of the command line, checked and in the form that the parts want. Pure but for the files that options name. */
+/* Validates the coordinator's command-line options and derives its configuration. The only I/O is blocking access to
+ * the files that the options name. */
 #pragma once
 
 #include "common/base/limits.h"
@@ -8,29 +9,34 @@
 #include "coordinator/node.h"
 
 struct node_peer {
-    uint32_t id;                       /* from 1 */
-    char *url;                         /* "http://c1:9100" */
-    char *raft_address;                /* "c1:9101" */
+    uint32_t id; /* Node ids start at 1. */
+    char *url; /* For example "http://c1:9100". */
+    char *raft_address; /* For example "c1:9101". */
 };
 
-struct node_config {                   /* owned: node_config_free */
-    const struct coordinator_options *options;      /* borrowed */
+struct node_config { /* Free with node_config_free. */
+    const struct coordinator_options *options; /* Borrowed. */
     uint32_t id;
-    struct node_peer peers[LIMIT_RAFT_NODES_MAX];   /* of --raft-peers, or of the group that it joins; none in a group of one */
+    /* The members from --raft-peers or from the response to --join. Empty for a single-node cluster. */
+    struct node_peer peers[LIMIT_RAFT_NODES_MAX];
     uint32_t peers_count;
-    char *own_url;                     /* NULL: follows from the port that is listened on */
-    char *raft_bind;                   /* "127.0.0.1:9101", opened when there is a second member; NULL: there is no free number for it */
-    char *raft_address;                /* the same for the others; "": only by --bind 0.0.0.0 without --advertise-address */
-    bool is_joining;                   /* begins no group */
+    char *own_url; /* NULL if the URL is derived later from the listening port. */
+    /* Listen address for Raft, such as "127.0.0.1:9101". The port is opened once there is a second member. NULL if no
+     * port can be derived from the options. */
+    char *raft_bind;
+    /* Raft address advertised to other coordinators. Empty if --bind is a wildcard and --advertise-address is not
+     * set. */
+    char *raft_address;
+    bool is_joining; /* The node joins an existing cluster instead of bootstrapping a new one. */
     struct auth_keys keys;
     struct cluster_secret secret;
 };
 
-/* ERR_INVALID, ERR_IO: *why gets a sentence. */
+/* Builds the configuration. On failure, returns an error code and appends the reason to `why`. */
 MUST_CHECK int node_config_read(struct node_config *out, const struct coordinator_options *options, struct text_builder *why);
-/* The keys of the API and the secret of the cluster, from the files and options that name them. */
+/* Loads the API keys and the cluster secret. On failure, returns an error code and appends the reason to `why`. */
 MUST_CHECK int node_config_keys(const struct coordinator_options *options, struct auth_keys *keys, struct cluster_secret *secret,
                                 struct text_builder *why);
-/* Where it listens on `port`, if nobody has said how others find it. The caller owns it. */
+/* Returns the default advertised URL, built from --bind and `port`. The caller frees the string. */
 char *node_config_url(const struct coordinator_options *options, unsigned port);
 void node_config_free(struct node_config *config);

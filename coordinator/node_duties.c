@@ -1,5 +1,6 @@
-/* What the group must know about itself: its id, who leads, who is a member at which address. Level-triggered like everything else:
- * looked at after each apply and on ticks, again when the last commands are answered. */
+/* Keeps the cluster's metadata in the replicated state up to date, including the cluster id, the leader and the
+ * members' addresses. The checks are level-triggered. They run after each apply, on each tick and when their own
+ * proposals complete. */
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/version.h"
@@ -13,7 +14,7 @@ static bool is_same(const char *a, const char *b)
     return text_equal(text_of(a), text_of(b));
 }
 
-/* ---- everybody: the own entry in the member list ---- */
+/* ---- Registering this node in the member list ---- */
 static void on_member_put(void *arg, int status, int result)
 {
     (void)status, (void)result;
@@ -37,7 +38,7 @@ static void put_own_member(struct node *node)
     leader_rpc_propose(node->leader_rpc, command, on_member_put, node);
 }
 
-/* ---- the leader ---- */
+/* ---- Commands that the leader proposes ---- */
 static struct command *cluster_created(struct node *node)
 {
     char id[RNG_UUID_BYTES];
@@ -64,7 +65,7 @@ static bool is_voter(const struct replog_status *status, uint32_t id)
     return false;
 }
 
-/* A founding member that has not said its address itself yet. */
+/* Returns a command that registers an initial voter which has not registered itself yet, or NULL. */
 static struct command *founder_put(struct node *node, const struct replog_status *status, const struct node_peer *peer)
 {
     if (control_member(node->control, peer->id) != NULL || !is_voter(status, peer->id)) return NULL;
@@ -75,7 +76,7 @@ static struct command *founder_put(struct node *node, const struct replog_status
     return command;
 }
 
-/* The options seed the policy at the first start, when nobody has set one. */
+/* Initializes the scaling policy from the command-line options, unless a policy is already set. */
 static struct command *scaling_seeded(struct node *node)
 {
     const struct coordinator_options *o = node->config.options;
@@ -95,10 +96,10 @@ static void on_duty_done(void *arg, int status, uint64_t index, int result)
     struct node *node = arg;
     (void)index;
     node->duties_in_flight--;
-    if (status == 0 && result == 0) node_wake(node);       /* else the next tick tries again, not this turn of the loop */
+    if (status == 0 && result == 0) node_wake(node); /* A failure is retried on the next tick, to avoid a busy loop. */
 }
 
-/* Takes command; NULL: nothing to do. */
+/* Proposes and frees the command. Does nothing if it is NULL. */
 static void propose_duty(struct node *node, struct command *command)
 {
     if (command == NULL) return;
@@ -106,7 +107,8 @@ static void propose_duty(struct node *node, struct command *command)
     command_free(command);
 }
 
-/* ---- who should be in the group: who was named at the start, unless it was removed since, and who was added ---- */
+/* Passes the desired membership to Raft. It consists of the initial peers and all added members, minus the removed
+ * members. */
 static void want_members(struct node *node)
 {
     const struct control *control = node->control;
@@ -128,7 +130,8 @@ static void want_members(struct node *node)
     }
 }
 
-/* The group knows its members itself, and a list that is out of date must not change them: but whoever edits it expects an effect. */
+/* Warns if --raft-peers differs from the actual membership. An outdated option must not override the replicated member
+ * list, but a user who edited the option expects an effect. */
 static void compare_list(const struct node *node)
 {
     for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++) {
@@ -136,12 +139,12 @@ static void compare_list(const struct node *node)
         bool is_named = id <= node->config.peers_count, is_member = control_member(node->control, id) != NULL;
         if (is_named == is_member) continue;
         if (is_member)
-            text_append_format(&cause, "coordinator %u is a member and not in --raft-peers: it stays until 'perun members remove %u'", id, id);
+            text_append_format(&cause, "coordinator %u is a member but is not in --raft-peers. To remove it, run 'perun members remove %u'", id, id);
         else if ((node->control->members_removed >> id & 1) != 0)
-            text_append_format(&cause, "coordinator %u of --raft-peers was removed: it stays out until 'perun members add'", id);
+            text_append_format(&cause, "coordinator %u is in --raft-peers but was removed from the cluster. To add it again, run 'perun members add'", id);
         else
-            text_append_format(&cause, "coordinator %u of --raft-peers is no member yet: it joins when it runs and the list of the leader names it too, "
-                                       "or by 'perun members add'", id);
+            text_append_format(&cause, "coordinator %u is in --raft-peers but is not a member yet. It joins once it is running and "
+                                       "the leader's --raft-peers also lists it, or when you run 'perun members add'", id);
         log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote(text_builder_cstr(&cause)));
     }
 }

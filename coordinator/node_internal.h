@@ -1,5 +1,4 @@
-/* The parts of a running coordinator; shared by node.c (life), node_backend.c (wiring), node_duties.c (what a leader owes) and
- * node_state_check.c. */
+/* The components of a running coordinator. Private to node.c, node_backend.c, node_duties.c and node_state_check.c. */
 #pragma once
 
 #include "common/base/metrics.h"
@@ -16,10 +15,10 @@
 #include "coordinator/sessions/ws_hub.h"
 #include "raft/replog.h"
 
-struct node_hash {                     /* of the own state, at a mark in the log */
+struct node_hash { /* Hash of this node's replicated state at a marker entry in the Raft log. */
     uint64_t index, value;
     bool is_under_way;
-    bool is_ready;                     /* and not yet compared with the leader's */
+    bool is_ready; /* The hash is computed but has not been compared with the leader's hash yet. */
     struct process_copy copy;
     uv_work_t work;
     struct bytes_buffer written;
@@ -33,7 +32,7 @@ struct node {
     struct node_hash hash;
     struct liveness liveness;
     struct telemetry telemetry;
-    struct replog *log;                /* NULL once it is being closed */
+    struct replog *log; /* NULL once closing has started. */
     struct backend backend;
     struct leader_rpc *leader_rpc;
     struct reports *reports;
@@ -41,31 +40,35 @@ struct node {
     struct api *api;
     struct ws_hub *hub;
     struct gossip *gossip;
-    struct pod_watch *pod_watch;       /* NULL: not on Kubernetes */
+    struct pod_watch *pod_watch; /* NULL without --kubernetes-account. */
     struct net_timer *tick;
-    struct net_timer *last_call;       /* of stopping: unanswered requests are given up then */
+    struct net_timer *last_call; /* Polls for unfinished requests during shutdown. */
     struct rng rng;
     bool is_last_call_over;
     uint64_t last_call_end_ms;
     uint64_t sampled_ms;
-    uint64_t leader_term;              /* in which this node was announced as leader last */
-    uint32_t known_leader;             /* logged last */
-    bool is_standstill_said;           /* since backend.leaderless_since_ms */
+    uint64_t leader_term; /* The last term in which this node was the leader. */
+    uint32_t known_leader; /* The leader id that was last logged. */
+    bool is_standstill_said; /* The current period without a leader has been logged. */
     bool is_wake_due;
     uint32_t duties_in_flight;
     bool is_member_put_in_flight;
-    bool is_list_to_compare;           /* --raft-peers with the members, once they are known; not at the first start, which makes them */
-    bool is_port_missed;               /* the Raft port could not be opened, and that was said */
+    /* --raft-peers must be compared with the member list once this node has caught up. False on the first start, when
+     * the option defines the members. */
+    bool is_list_to_compare;
+    bool is_port_missed; /* A failure to open the Raft port has been logged. */
     bool is_stopping;
     bool is_server_closed;
 };
 
-/* Of a zeroed node whose config is read. 0: it serves as soon as the loop runs. Else *why says why not; node_abandon and node_free follow. */
+/* Opens a node that is zeroed except for its config. On success, the node serves requests once the event loop runs. On
+ * failure, appends the reason to `why`, and the caller must call node_abandon and node_free. */
 MUST_CHECK int node_open(struct node *node, uint64_t seed, struct text_builder *why);
-void node_abandon(struct node *node);              /* at once, without a word to anybody */
-void node_free(struct node *node);                 /* after the loop has run to its end */
-void node_backend_fill(struct node *node);         /* once the loop is open */
-void node_wake(struct node *node);                 /* everything looks again at the next turn of the loop */
+void node_abandon(struct node *node); /* Stops the node without a graceful shutdown. */
+void node_free(struct node *node); /* Call after the event loop has exited. */
+void node_backend_fill(struct node *node); /* Call after the event loop has been opened. */
+void node_wake(struct node *node); /* Makes all components re-evaluate the state in the next loop iteration. */
 void node_duties(struct node *node);
-void node_state_check_applied(struct node *node, uint64_t index);          /* after each entry, before the next one */
-struct command *node_state_check_next(const struct node *node);            /* for the leader to propose; NULL: nothing */
+void node_state_check_applied(struct node *node, uint64_t index); /* Call after applying each log entry. */
+/* Returns the next state check command for the leader to propose, or NULL if none is due. */
+struct command *node_state_check_next(const struct node *node);

@@ -1,12 +1,13 @@
-/* Equal commands must give equal states. Now and then the leader puts a mark into the log, at which each coordinator hashes its state; then it puts
- * its own hash there, and who has another one says so. Hashing takes about 13 us a pipeline, so a copy of the process does it while the loop goes on. */
+/* Detects divergence of the replicated state. The leader periodically appends a marker to the Raft log, and every
+ * coordinator hashes its state at that marker. The leader then appends its own hash, and a coordinator with a different
+ * hash logs the mismatch. Hashing takes about 13 us per pipeline, so it runs in a forked child. */
 #include <inttypes.h>
 
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "coordinator/node_internal.h"
 
-#define CHECK_ENTRIES 1000u              /* between two marks, and more for each pipeline */
+#define CHECK_ENTRIES 1000u /* Log entries between two markers. Each pipeline instance adds CHECK_ENTRIES_EACH. */
 #define CHECK_ENTRIES_EACH 10u
 
 static void compare(struct node *node)
@@ -18,7 +19,7 @@ static void compare(struct node *node)
     if (own->value != check->leader_hash) log_event(EVENT_STATE_DIVERGED, "index=%" PRIu64, own->index);
 }
 
-/* All versions hash the state as the mark has found it. */
+/* Hashes the state as it was just before the marker was applied. All perun versions must agree on this. */
 static uint64_t hash_before_mark(struct control *control)
 {
     uint64_t at_ms = control->applied_at_ms;
@@ -43,7 +44,7 @@ static void read_hash(uv_work_t *work)
     if (process_copy_finish(&own->copy, &own->written) != 0) own->written = (struct bytes_buffer){ 0 };
 }
 
-/* If the copy has died there is no hash for this mark, and the next one counts. */
+/* If the forked child failed, this node skips the check for the current marker. */
 static void on_hash_read(uv_work_t *work, int status UNUSED)
 {
     struct node *node = container_of(work, struct node, hash.work);
@@ -56,7 +57,7 @@ static void on_hash_read(uv_work_t *work, int status UNUSED)
     if (node->log != NULL) node_wake(node);
 }
 
-/* On the loop itself only where the system has no room for a copy. */
+/* Hashes the state in a forked child, or on the event loop if the fork fails. */
 static void begin_hash(struct node *node, uint64_t index)
 {
     struct node_hash *own = &node->hash;

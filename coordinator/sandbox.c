@@ -1,3 +1,4 @@
+/* Runs a job in a forked child with resource limits. */
 #include "coordinator/sandbox.h"
 
 #include <fcntl.h>

@@ -6,6 +6,7 @@
 
 #include "coordinator/sessions/backend.h"
 
-/* Borrows *job until job->done runs: once, on the loop, after this call. Each running job occupies one thread of the
- * libuv pool, so the caller must limit their number. ERR_FULL: fork failed, and job->done never runs. */
+/* Starts the job and borrows *job until job->done is called. That callback runs once on the event loop, after this
+ * function returns. Each running job occupies one thread of the libuv pool, so the caller must limit their number.
+ * Returns ERR_FULL if the fork fails, in which case job->done is not called. */
 MUST_CHECK int sandbox_run(uv_loop_t *loop, struct backend_job *job);

@@ -1,23 +1,24 @@
+/* Runs programs on sample messages without publishing their output. */
 #include "coordinator/trial.h"
 
 #include "common/base/clock.h"
 #include "coordinator/api/compile.h"
 #include "worker/engine/explanation.h"
 
-#define PAYLOAD_BYTES_SHOWN 2000u            /* of all outputs of an event */
+#define PAYLOAD_BYTES_SHOWN 2000u /* Approximate limit on the output payloads shown for one event. */
 
 struct trial {
     const struct control *control;
     const struct backend_trial *asked;
-    uint64_t now_ms;                         /* of all messages, for both programs */
+    uint64_t now_ms; /* Arrival time of every message, so that both programs see the same clock. */
 };
 
-struct run {                                 /* of one program */
+struct run { /* The run of one program. */
     struct pipeline *pipeline;
     struct json_writer *w;
     struct explanation explanation;
     struct text_builder payloads;
-    size_t began_bytes;                      /* of the answer, before its results */
+    size_t began_bytes; /* Length of the response before this program's results. */
     uint32_t results, left_out;
 };
 
@@ -49,7 +50,7 @@ static void put_result(struct run *run, uint32_t message, const struct pipeline_
     pipeline_batch_end(run->pipeline);
 }
 
-/* As a broker would bring it: once for each connector that is subscribed. */
+/* Delivers the message once for each subscribed connector, as a broker would. */
 static void run_message(struct run *run, const struct program *program, const struct backend_message *message, uint32_t number, uint64_t now_ms)
 {
     struct pipeline_result result = { .fate = PIPELINE_UNROUTED, .reason = EXPLANATION_NO_SOURCE };

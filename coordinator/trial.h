@@ -4,5 +4,6 @@
 #include "coordinator/control/state.h"
 #include "coordinator/sessions/backend.h"
 
-/* Appends a JSON object to *out. Call it only in a sandbox (sandbox.h): it has no time limit and frees nothing. */
+/* Appends the results to *out as a JSON object. Call it only in a sandbox (sandbox.h), because it has no time limit and
+ * does not free its memory. */
 void trial_run(const struct control *control, const struct backend_trial *asked, struct text_builder *out);

@@ -1,3 +1,4 @@
+/* Routes incoming HTTP requests and checks their origin, rate, API key, query and body. */
 #include "coordinator/api/api.h"
 
 #include <inttypes.h>
@@ -27,7 +28,7 @@ static const struct route route_handlers[] = {
 #undef X
 };
 
-/* ---- a request comes in ---- */
+/* ---- Checks on incoming requests ---- */
 /* Members and keys change at run time, so the result is valid for this loop iteration only. */
 static struct site_policy current_sites(const struct api *api)
 {
@@ -64,7 +65,7 @@ static bool find_route(struct request *req)
         return false;
     }
     request_header(req, "allow", match.allow);
-    request_fail(req, 405, "method_not_allowed", "%s is not possible here", http_method_name(req->method));
+    request_fail(req, 405, "method_not_allowed", "Method %s is not allowed for this path", http_method_name(req->method));
     return false;
 }
 
@@ -99,7 +100,7 @@ static bool is_key_ok(struct request *req)
     if (req->role < req->route->role) {
         static const char *const owners[] = { [API_ROLE_WORKER] = "a worker", [API_ROLE_VIEWER] = "a viewer", [API_ROLE_OPERATOR] = "an operator",
                                               [API_ROLE_ADMIN] = "an admin" };
-        request_fail(req, 403, "forbidden", "This takes the key of %s, not of %s", owners[req->route->role], owners[req->role]);
+        request_fail(req, 403, "forbidden", "This request requires %s key, but %s key was given", owners[req->route->role], owners[req->role]);
         return false;
     }
     return true;
@@ -108,9 +109,9 @@ static bool is_key_ok(struct request *req)
 static void fail_malformed(struct request *req, int rc, const struct json_error *why)
 {
     if (rc == ERR_TOO_DEEP || rc == ERR_TOO_BIG)
-        request_fail(req, 400, "malformed_json", "The body holds more than is allowed: %s", why->message);
+        request_fail(req, 400, "malformed_json", "The request body exceeds a limit: %s", why->message);
     else
-        request_fail(req, 400, "malformed_json", "The body is no JSON: %s at line %u, column %u", why->message, why->line, why->column);
+        request_fail(req, 400, "malformed_json", "The request body is not valid JSON: %s at line %u, column %u", why->message, why->line, why->column);
 }
 
 static bool is_query_ok(struct request *req)
@@ -164,7 +165,7 @@ static void on_gone(void *self, struct http_request *http)
     struct request *req = http_request_user(http);
     (void)self;
     if (req == NULL) return;
-    req->http = NULL;                                /* what it asked for goes on */
+    req->http = NULL; /* The request keeps running without its client. */
     if (req->on_gone != NULL) req->on_gone(req);
 }
 
@@ -177,7 +178,7 @@ static size_t body_bytes_max(void *self, enum http_method method, struct text pa
     return (flags & (ROUTE_BATCH | ROUTE_PEER)) != 0 ? LIMIT_BODY_BATCH_BYTES_MAX : LIMIT_BODY_BYTES_MAX;
 }
 
-/* The server refuses by itself what never becomes a request. */
+/* Adds the common headers to errors that the HTTP server sends on its own, before a struct request exists. */
 static void on_refuse(void *self, struct http_request *http, struct text_builder *extra_headers)
 {
     struct api *api = self;
@@ -190,7 +191,7 @@ static void on_refuse(void *self, struct http_request *http, struct text_builder
     api_append_cors(extra_headers, site_policy_cors_origin(&sites, http));
 }
 
-/* ---- life ---- */
+/* ---- Lifecycle ---- */
 struct api *api_new(const struct api_options *options)
 {
     struct api *api = mem_zalloc(sizeof *api);

@@ -1,5 +1,6 @@
-/* The HTTP face of a coordinator: takes requests, checks keys and bodies, and lets the handlers of routes.def answer from the
- * replicated state or through the log. Everything runs on one loop. */
+/* The coordinator's HTTP API. It accepts requests, checks API keys and bodies, and dispatches to the handlers in
+ * routes.def. Handlers read the replicated state or propose commands to the Raft log. All functions run on the event
+ * loop. */
 #pragma once
 
 #include "common/base/metrics.h"
@@ -16,18 +17,18 @@
 struct ws_hub;
 
 struct api_options {
-    const struct backend *backend;     /* borrowed */
-    struct metrics *metrics;           /* borrowed */
-    const char *data_dir;              /* borrowed; NULL: memory only */
-    uint64_t rate_limit;               /* 0: none */
-    struct site_policy sites;          /* the configured hosts and origins */
+    const struct backend *backend; /* Borrowed. */
+    struct metrics *metrics; /* Borrowed. */
+    const char *data_dir; /* Borrowed. NULL if the Raft log is stored in memory only. */
+    uint64_t rate_limit; /* Writes per second and client address, or 0 for no limit. */
+    struct site_policy sites; /* The allowed hosts and origins from the configuration. */
     uint64_t seed;
 };
 
 struct api {
     const struct backend *backend;
     struct metrics *metrics;
-    struct ws_hub *hub;                /* borrowed; set by who makes it */
+    struct ws_hub *hub; /* Borrowed. Set by the node after it creates the hub. */
     const char *data_dir;
     struct rate_limit rate_limit;
     struct site_policy sites;
@@ -36,50 +37,58 @@ struct api {
     struct http_handler http_handler;
     struct list requests;
     struct list waiting;
-    struct list streams;               /* of /events/stream */
-    bool is_asking_for_members;        /* the leader, on behalf of streams */
-    uint32_t streams_count;            /* requests with is_stream */
-    uint64_t streams_stopped;          /* how often all were told to end: traces look here */
-    struct reconciliation reconciled;  /* the last one */
+    struct list streams; /* Open /events/stream responses. */
+    bool is_asking_for_members; /* A request for the leader's member list is in flight on behalf of event streams. */
+    uint32_t streams_count; /* Number of requests with is_stream set. */
+    uint64_t streams_stopped; /* Incremented by api_events_stream_stop. A trace ends when this value changes. */
+    struct reconciliation reconciled; /* Result of the latest planner run. */
     bool has_reconciled;
     struct job_slots jobs;
-    bool is_stranger_said;             /* a coordinator that this group does not know counts this one as a member */
+    bool is_stranger_said; /* A warning about gossip from an unknown coordinator has been logged. */
     bool is_stopping;
-    uint64_t history_seen;             /* index of the last event that was logged and counted */
-    uint64_t round_robin;              /* of injected events over replicas */
-    uint64_t readers_even_us[2];       /* monotonic: viewers, and those without a key, are within their share of the loop again */
-    uint64_t loop_lag_ms;              /* of the last tick */
-    uint64_t tick_due_ms;              /* monotonic, of the next one */
-    uint64_t hand_over_ms;                         /* not before: a leader whose disk is full */
-    bool is_storage_full;              /* writes of clients are refused */
-    struct http_client_request *webhook_call;          /* at most one at a time */
-    uint64_t webhook_posted_ms;        /* monotonic; 0: never */
+    uint64_t history_seen; /* Log index of the last history event that was logged and counted. */
+    uint64_t round_robin; /* Counter that distributes injected events over replicas. */
+    /* Monotonic time at which readers will be back within their share of event loop time. Index 1 is for viewers, and
+     * index 0 is for requests without a key. */
+    uint64_t readers_even_us[2];
+    uint64_t loop_lag_ms; /* How late the last tick ran. */
+    uint64_t tick_due_ms; /* Monotonic time at which the next tick is due. */
+    uint64_t hand_over_ms; /* Earliest monotonic time of the next leadership transfer because of a full disk. */
+    bool is_storage_full; /* Client writes are rejected while this is set. */
+    struct http_client_request *webhook_call; /* The scaling webhook call in flight, or NULL. */
+    uint64_t webhook_posted_ms; /* Monotonic time of the last webhook call, or 0 if there was none. */
 };
 
-/* The caller owns the result (api_free, after the loop has run out). */
+/* The caller owns the result and frees it with api_free after the event loop has exited. */
 struct api *api_new(const struct api_options *options);
 void api_free(struct api *api);
+/* Opens the HTTP port. On failure, returns an error code and appends the reason to `why`. */
 MUST_CHECK int api_listen(struct api *api, const struct http_server_options *options, struct text_builder *why);
-/* Something changed: state applied, leader, liveness. What waits looks again; streams go on. */
+/* Polls waiting requests and sends new events to streams. Call it when the replicated state, the leader or worker
+ * liveness changes. */
 void api_wake(struct api *api);
-/* About once a second: below LIMIT_STORAGE_FREE_BYTES_MIN writes of clients are refused, so that the log has room for what the cluster itself
- * must write (losses, moves, reports): a log that cannot write ends its process. */
+/* Checks the free disk space. Call it about once per second. Below LIMIT_STORAGE_FREE_BYTES_MIN, client writes are
+ * rejected so that space remains for the cluster's own log entries, such as failovers and worker reports. The process
+ * exits if a write to the Raft log fails. */
 void api_check_storage(struct api *api);
-/* Bytes free on the disk of the log; UINT64_MAX in memory, or if nobody can say. */
+/* Returns the free space on the disk of the Raft log, or UINT64_MAX if the log is in memory or statvfs fails. */
 uint64_t api_storage_free_bytes(const struct api *api);
-/* About once a second: advice on the number of workers goes to the URL of the scaling policy, at most once per cooldown. */
+/* Posts scaling advice to the webhook of the scaling policy, at most once per cooldown. Call it about once per
+ * second. */
 void api_scaling_tick(struct api *api, uint64_t now_ms);
-/* Requests that have not been answered yet. */
+/* Returns true if no request is in progress. */
 bool api_is_idle(const struct api *api);
 
-/* ---- for the handlers ---- */
-/* Fills req->body, if its route has one. False: req is answered. */
+/* ---- Functions for handlers ---- */
+/* Parses the JSON body into req->body if the route takes a body. On error, responds and returns false. */
 bool api_read_body(struct request *req);
-/* Sends what is new to the readers of /events/stream. */
+/* Sends new history events to the clients of /events/stream. */
 void api_events_stream_wake(struct api *api);
+/* Ends all event streams and traces. */
 void api_events_stream_stop(struct api *api);
-/* The first finds out what GET /members would answer, and gives it to the second, at once or later. */
+/* Fetches the body of GET /members and passes it to api_events_stream_members, possibly before returning. */
 void api_members_for_streams(const struct request *req);
+/* Sends the JSON member list to every stream that is waiting for it. */
 void api_events_stream_members(struct api *api, struct text members);
 
 #define X(method, pattern, role, flags, name, query) void api_##name(struct request *req);

@@ -1,4 +1,4 @@
-/* The coordinator's ears for workers: the WebSocket handshake, and registration and heartbeats over REST. */
+/* Endpoints that workers call: the WebSocket handshake, and registration and heartbeats over REST. */
 
 #include "common/base/clock.h"
 #include "common/base/log.h"
@@ -12,7 +12,7 @@
 
 static void fail_leaderless(struct request *req)
 {
-    request_fail(req, 421, "not_leader", "This coordinator knows no leader: another one may");
+    request_fail(req, 421, "not_leader", "This coordinator has no leader. Try another coordinator");
 }
 
 void api_ws(struct request *req)
@@ -22,13 +22,13 @@ void api_ws(struct request *req)
     bool is_open = req->backend->keys.count == 0;
     if (!http_request_is_upgrade(req->received)) {
         request_header(req, "upgrade", "websocket");
-        request_fail(req, 426, "upgrade_required", "This path takes WebSocket handshakes only");
+        request_fail(req, 426, "upgrade_required", "This path accepts only WebSocket handshakes");
     } else if (http_request_header(req->received, "origin", &origin)) {
         request_fail(req, 403, "forbidden", "Web pages may not open this connection");
     } else if (!is_open && has_key && req->role == API_ROLE_NONE) {
         request_fail(req, 401, "invalid_api_key", "Invalid API key");
     } else if (!is_open && has_key && req->role == API_ROLE_VIEWER) {
-        request_fail(req, 403, "forbidden", "This takes the key of a worker");
+        request_fail(req, 403, "forbidden", "This request requires a worker key");
     } else if (ws_hub_is_leaderless(req->api->hub)) {
         fail_leaderless(req);
     } else {
@@ -40,14 +40,14 @@ void api_ws(struct request *req)
     }
 }
 
-/* The code of a refusal becomes an answer. */
+/* Responds with the HTTP status that corresponds to the error code. */
 static void fail_worker(struct request *req, const char *code, const struct text_builder *why)
 {
     unsigned status = strcmp(code, "invalid_request") == 0 ? 400 : strcmp(code, "invalid_api_key") == 0 ? 401 : strcmp(code, "forbidden") == 0 ? 403 : 409;
     request_fail(req, status, code, "%s", text_builder_cstr(why));
 }
 
-/* Borrowed; "" if there is none. */
+/* Returns the API key, borrowed from the request, or "" if there is none. */
 static struct text key_of(const struct request *req)
 {
     struct text key = TEXT("");
@@ -55,7 +55,7 @@ static struct text key_of(const struct request *req)
     return key;
 }
 
-/* ---- register ---- */
+/* ---- Registration ---- */
 struct registration {
     struct wire_identity identity;
     uint64_t session;
@@ -80,7 +80,7 @@ static bool poll_registered(struct request *req, bool is_late)
     bool is_there = worker != NULL && worker->session == registration->session;
     if (!is_there && !is_late) return false;
     if (worker != NULL) respond_registered(req, worker);
-    else request_fail(req, 503, "outcome_unknown", "Registered, but not applied on this node in time");
+    else request_fail(req, 503, "outcome_unknown", "The worker was registered, but this node did not apply the registration in time");
     return true;
 }
 
@@ -100,12 +100,12 @@ static void on_joined(void *arg, int status, int result)
         return;
     }
     if (status != 0) {
-        request_fail(req, 503, "outcome_unknown", "The outcome of the registration is unknown; repeat it");
+        request_fail(req, 503, "outcome_unknown", "The outcome of the registration is unknown. Register again");
         return;
     }
     switch (result) {
     case 0: request_wait(req, req->deadline_ms, poll_registered); return;
-    case ERR_STALE: request_fail(req, 409, "stale_incarnation", "A newer process runs as worker '%s'", registration->identity.worker_id); return;
+    case ERR_STALE: request_fail(req, 409, "stale_incarnation", "A newer process is already registered as worker '%s'", registration->identity.worker_id); return;
     case ERR_REFUSED: request_fail(req, 410, "worker_deleted", "Worker '%s' was deleted", registration->identity.worker_id); return;
     default: request_fail_refused(req, result);
     }
@@ -139,18 +139,18 @@ void api_worker_register(struct request *req)
     (void)poll_join(req, false);
 }
 
-/* ---- heartbeat ---- */
+/* ---- Heartbeats ---- */
 static void ignore_joined(void *arg, int status, int result)
 {
-    (void)arg, (void)status, (void)result;                 /* the next heartbeat tries again */
+    (void)arg, (void)status, (void)result; /* If the join failed, the next heartbeat retries it. */
 }
 
-/* A worker that was lost, or that left a coordinator which is gone, is back with its heartbeat. */
+/* Starts a new REST session on this node for a worker that was lost or was attached to another coordinator. */
 static void adopt(struct request *req, const struct worker *worker)
 {
     struct ws_hub *hub = req->api->hub;
     uint64_t here = ws_hub_rest_session(hub, worker->id);
-    if (here != 0 && here != worker->session) return;      /* on its way */
+    if (here != 0 && here != worker->session) return; /* A join is already in progress. */
     struct wire_identity identity = { .worker_id = worker->id, .api_key = "", .incarnation = worker->incarnation };
     ws_hub_rest_join(hub, &identity, ws_hub_mint_session(hub), ignore_joined, NULL);
 }
@@ -167,7 +167,7 @@ static void respond_heartbeat(struct request *req, const struct worker *worker, 
     request_respond_json(req, 200);
 }
 
-/* NULL: req is answered. */
+/* Returns the worker that sent the heartbeat. If it is unknown or deleted, responds and returns NULL. */
 static const struct worker *worker_of_heartbeat(struct request *req, const struct wire_heartbeat *heartbeat)
 {
     const struct control *control = backend_control(req->backend);
@@ -178,7 +178,7 @@ static const struct worker *worker_of_heartbeat(struct request *req, const struc
     if (removed != NULL && heartbeat->incarnation <= removed->incarnation)
         request_fail(req, 410, "worker_deleted", "Worker '%s' was deleted", id);
     else
-        request_fail(req, 404, "worker_not_found", "There is no worker '%s': register again", id);
+        request_fail(req, 404, "worker_not_found", "Worker '%s' is not registered. Register again", id);
     return NULL;
 }
 

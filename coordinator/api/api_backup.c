@@ -1,3 +1,4 @@
+/* The handler for GET /backup, and the masking of secrets in backups. */
 #include "coordinator/api/api_backup.h"
 
 #include "common/base/connector_params.h"
@@ -9,7 +10,7 @@
 
 #define PASSPHRASE_BYTES_MIN 8u
 
-/* ---- hiding ---- */
+/* ---- Masking secrets ---- */
 static void hide_source(char **source)
 {
     OWNED(text_builder) shown = { 0 };
@@ -82,7 +83,7 @@ void backup_hide_secrets(struct control *c)
     }
 }
 
-/* ---- what is missing afterwards ---- */
+/* ---- Listing masked secrets ---- */
 static void put_if_missing(struct json_writer *w, const struct connector_spec *connector)
 {
     OWNED(text_builder) line = { 0 };
@@ -116,7 +117,7 @@ static void on_made(void *arg, struct bytes file)
     struct request *req = arg;
     struct text passphrase;
     if (file.length == 0) {
-        request_fail(req, 503, "overloaded", "The state is above 1 GiB, or the machine of the leader (node %u) has no room for a copy", req->backend->node_id);
+        request_fail(req, 503, "overloaded", "Cannot create the backup: the state exceeds 1 GiB, or the leader (node %u) lacks the resources to copy it", req->backend->node_id);
         return;
     }
     bool has_secrets = http_request_header(req->received, "x-perun-passphrase", &passphrase);

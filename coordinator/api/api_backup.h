@@ -1,9 +1,11 @@
-/* What a backup has of the state. Without secrets it has what the API shows: "***" for each of them, in connectors and in programs. */
+/* Removes secrets from a backup. A backup without a passphrase has "***" in place of each secret in connectors and
+ * programs, as API responses do. These functions do no I/O. */
 #pragma once
 
 #include "coordinator/control/state.h"
 
-/* Of a copy of the state that nobody runs anything with. */
+/* Masks all secrets in place. Use it only on a copy of the state, because pipelines cannot run with masked secrets. */
 void backup_hide_secrets(struct control *c);
-/* Items of an array: what cannot run until somebody gives it its secrets again, as "connector mq: password" and "program grp/px". */
+/* Writes one JSON array element for each object whose secrets must be entered again after a restore, for example
+ * "connector mq: password" or "program grp/px". */
 void backup_put_missing(struct json_writer *w, const struct control *c);

@@ -1,3 +1,4 @@
+/* Parameter parsing, object lookup and responses shared by the request handlers. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -6,7 +7,7 @@
 #include "common/json/known_fields.h"
 #include "coordinator/api/api_common.h"
 
-#define ANSWER_RESERVE_MS 200u            /* of the deadline, for what follows the waiting */
+#define ANSWER_RESERVE_MS 200u /* Time reserved before the deadline for responding after a wait. */
 
 struct plan_input api_plan_input(const struct request *req, const struct plan_policy *policy)
 {
@@ -16,7 +17,7 @@ struct plan_input api_plan_input(const struct request *req, const struct plan_po
                                 .ids = &req->api->rng };
 }
 
-/* ---- parameters of the query ---- */
+/* ---- Query parameters ---- */
 bool api_query_u64(struct request *req, const char *name, uint64_t max, uint64_t *out)
 {
     struct text value;
@@ -56,7 +57,7 @@ bool api_query_page(struct request *req, struct api_page *out)
     return false;
 }
 
-/* ---- lists ---- */
+/* ---- Paginated lists ---- */
 void api_respond_page(struct request *req, const char *key, void *const *items, size_t count, struct api_page page, api_put_fn put)
 {
     struct json_writer *w = request_json(req);
@@ -69,7 +70,7 @@ void api_respond_page(struct request *req, const char *key, void *const *items, 
     request_respond_json(req, 200);
 }
 
-/* ---- objects of the path ---- */
+/* ---- Objects named in the path ---- */
 struct group *api_group(struct request *req)
 {
     struct group *group = control_group(backend_control(req->backend), req->args[0]);
@@ -136,7 +137,7 @@ bool api_body_fields(struct request *req, const char *known)
 bool api_body_text(struct request *req, const char *key, struct text *out)
 {
     if (json_as_text(json_get(req->body, key), out) == 0) return true;
-    request_fail(req, 400, "invalid_request", "%s must be a text", key);
+    request_fail(req, 400, "invalid_request", "%s must be a string", key);
     return false;
 }
 

@@ -1,4 +1,5 @@
-/* What the handlers of routes.def share. */
+/* Helpers shared by the request handlers. Unless noted otherwise, a function that returns false or NULL has sent an
+ * error response, and the caller must not use req again. Call them from handlers only. */
 #pragma once
 
 #include "common/net/http_client.h"
@@ -9,51 +10,59 @@
 
 struct plan_input api_plan_input(const struct request *req, const struct plan_policy *policy);
 
-/* Parameters of the query. False: req is answered with 400; what is not there has its default. */
-bool api_query_u64(struct request *req, const char *name, uint64_t max, uint64_t *out);                  /* as *out was */
-bool api_query_bool(struct request *req, const char *name, bool *out);                                   /* false */
-bool api_query_wait(struct request *req, uint64_t *out_ms);                                              /* ?wait=5, cut to the deadline */
+/* Parsers for query parameters. On an invalid value they respond with 400 and return false. */
+/* Leaves *out unchanged if the parameter is absent. */
+bool api_query_u64(struct request *req, const char *name, uint64_t max, uint64_t *out);
+bool api_query_bool(struct request *req, const char *name, bool *out); /* Defaults to false. */
+bool api_query_wait(struct request *req, uint64_t *out_ms); /* Defaults to 5 s. Capped by the request deadline. */
 bool api_query_page(struct request *req, struct api_page *out);
 
-/* {"<key>":[...],"total":..,"pagination":{..}} of what is in `items`; `put` writes one. Answers req. */
+/* Writes one item of a list as JSON. */
 typedef void (*api_put_fn)(struct json_writer *w, const void *item, const struct request *req);
+/* Responds with one page of `items` in the form {"<key>":[...],"total":..,"pagination":{..}}. */
 void api_respond_page(struct request *req, const char *key, void *const *items, size_t count, struct api_page page, api_put_fn put);
 
-/* "pipelines": what each counts, if that has changed since this revision of the telemetry. */
+/* Writes the "pipelines" field with the counters of each pipeline that changed after telemetry revision `since`. */
 void api_put_metrics(struct json_writer *w, const struct backend *backend, uint64_t since);
-/* "events_late", "operators_total" and "operators" out of a worker's answer to "metrics"; null without one (NULL), or if it failed. */
+/* Copies the fields "events_late", "operators_total" and "operators" from a worker's metrics response. The fields are
+ * null if `response` is NULL or the call failed. */
 void api_put_operators(struct json_writer *w, const struct http_response *response);
 
-#define API_STREAM_UNSENT_BYTES_MAX (1u << 20)     /* a slower reader is closed */
-/* Server-sent events follow, and who frees req counts api->streams_count down. False: req is answered. */
+#define API_STREAM_UNSENT_BYTES_MAX (1u << 20) /* A stream with more unsent data than this is closed. */
+/* Starts a stream of server-sent events. The caller must decrement api->streams_count when req is freed. Responds and
+ * returns false for a HEAD request, or if too many streams are open. */
 bool api_stream_begin(struct request *req);
-void api_stream_end(struct request *req);          /* frees it */
+void api_stream_end(struct request *req); /* Closes the stream and frees req. */
 
-/* The object named in the path, or req is answered with 404. */
+/* Each of these returns the object named in the path, or responds with 404 and returns NULL. */
 struct group *api_group(struct request *req);
 const struct instance *api_instance(struct request *req);
 struct worker *api_worker(struct request *req);
 void api_respond_group(struct request *req, unsigned status, const struct group *group);
-/* if-match against the group's version; false: req is answered (400, 412). NULL group: nothing is there. */
+/* Checks the if-match header against the group's version. `group` is NULL if the group does not exist. On failure,
+ * responds with 400 or 412 and returns false. */
 bool api_is_match(struct request *req, const struct group *group);
-/* `known`: names separated by blanks. False: the body has another member, which would change nothing; req is answered with 400. */
+/* Checks that the body has only the fields in `known`, a space-separated list. Otherwise responds with 400 and returns
+ * false, so that a misspelled field is not silently ignored. */
 bool api_body_fields(struct request *req, const char *known);
-/* Text of a member of the body; false: req is answered with 400. */
+/* Reads a required string field of the body. On error, responds with 400 and returns false. */
 bool api_body_text(struct request *req, const char *key, struct text *out);
-/* The body as a group spec; NULL: req is answered (400, 422). The caller owns it. */
+/* Parses the body as a group spec, which the caller owns. On error, responds with 400 or 422 and returns NULL. */
 struct spec *api_read_spec(struct request *req, const char *path_name);
-/* Sources come back as they were shown: with "***" for passwords that are stored in `group`. NULL: there is none. */
+/* Replaces "***" in the spec's programs with the passwords stored in `group`, so that a client can send back a program
+ * that it read from the API. Does nothing if `group` is NULL. */
 void api_restore_secrets(struct spec *spec, const struct group *group);
-struct api_compiled {                    /* owned by the request */
-    const struct plan_use *uses;         /* one per pipeline */
-    const char *diagnostics;             /* a JSON array */
+struct api_compiled { /* Owned by the request. */
+    const struct plan_use *uses; /* The connectors that each pipeline uses. */
+    const char *diagnostics; /* A JSON array. */
 };
 /* Compiles the spec of a write. On NULL the handler must return without touching req. The request then either fails, or
  * its handler runs again when the result is ready. */
 const struct api_compiled *api_compile(struct request *req, const struct spec *spec);
 /* Responds with the effect that a PUT of this spec would have. Call it only in a job (job.h). */
 void api_respond_dry_run(struct request *req, struct spec *spec, const struct group *group);
-/* 422 with what the compiler said; frees *why. */
+/* Responds with 422 and the compiler's diagnostics. Frees the contents of *why. */
 void api_fail_compile(struct request *req, struct compile_failure *why);
-/* A JSON number without fraction from 0; decimal text is none. */
+/* Returns true and sets *out if the value is a non-negative JSON integer. Numeric strings are not accepted. Sends no
+ * response. */
 bool api_is_u64(const struct json *value, uint64_t *out);

@@ -2,9 +2,9 @@
  * handler starts over afterwards and uses the result only if its inputs are unchanged. */
 #include "coordinator/api/api_common.h"
 
-struct compilation {                     /* in the arena of its request */
-    struct text spec;                    /* in normal form */
-    uint64_t inputs_hash;                /* of the state that the job read */
+struct compilation { /* Allocated in the request's arena. */
+    struct text spec; /* The group spec in normal form. */
+    uint64_t inputs_hash; /* Hash of the replicated state that the job read. */
     struct api_compiled result;
 };
 

@@ -1,4 +1,5 @@
-/* Connectors: validated before the log, secrets never shown. */
+/* Handlers for /connectors. A connector is validated before it is written to the Raft log. Responses mask its
+ * secrets. */
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
@@ -25,7 +26,7 @@ static void fail_missing(struct request *req)
     request_fail(req, 404, "connector_not_found", "There is no connector '%s'", req->args[0]);
 }
 
-/* NULL: req is answered with 404. */
+/* Returns the connector named in the path, or responds with 404 and returns NULL. */
 static const struct connector *connector_of_path(struct request *req)
 {
     const struct connector *connector = control_connector(backend_control(req->backend), req->args[0]);
@@ -47,8 +48,8 @@ void api_connector_get(struct request *req)
     if (connector != NULL) respond_connector(req, 200, &connector->spec);
 }
 
-/* ---- writing ---- */
-/* False: req is answered. */
+/* ---- Creating a connector ---- */
+/* Parses the body as a connector. On error, responds with 400 and returns false. */
 static bool read_connector(struct request *req, const struct connector *stored, struct connector_spec *out)
 {
     OWNED(text_builder) why = { 0 };
@@ -76,15 +77,16 @@ static struct command *put_command(const struct request *req, const struct conne
     return command;
 }
 
-/* The write is done, and undone by another one: 404 would say that it never was. */
+/* The write succeeded, but another request then deleted the connector. A 404 would suggest that the write had
+ * failed. */
 static void fail_deleted(struct request *req, const char *name)
 {
-    request_fail(req, 409, "superseded", "The connector '%s' was deleted after it was put", name);
+    request_fail(req, 409, "superseded", "Connector '%s' was saved, but another request then deleted it", name);
 }
 
 static void fail_exists(struct request *req, const char *name)
 {
-    request_fail(req, 409, "connector_exists", "A connector '%s' with another content already exists", name);
+    request_fail(req, 409, "connector_exists", "Connector '%s' already exists with different settings", name);
 }
 
 static void on_created(struct request *req, uint64_t index, int result)
@@ -100,7 +102,7 @@ static void on_created(struct request *req, uint64_t index, int result)
 
 void api_connector_create(struct request *req)
 {
-    uint64_t wait_ms;                    /* nothing uses a new one, so there is nothing to wait for */
+    uint64_t wait_ms; /* Validated but unused, because no pipeline uses a new connector yet. */
     if (!api_query_wait(req, &wait_ms)) return;
     OWNED(connector_spec) spec = { 0 };
     if (req->key.subject != NULL) {
@@ -124,17 +126,18 @@ void api_connector_create(struct request *req)
     }
 }
 
-/* ---- PUT: pipelines that use it roll ---- */
+/* ---- Updating a connector and the pipelines that use it ---- */
 struct rolled {
     const char *name;
-    uint64_t index;                      /* of the command */
+    uint64_t index; /* Log index of the update command. */
     uint64_t wait_ms;
-    const char **rolled;                 /* "grp/px" */
-    const char **ids;                    /* their pipeline ids */
+    const char **rolled; /* Names of the affected pipelines, as "group/pipeline". */
+    const char **ids; /* Ids of the affected pipelines. */
     uint32_t count;
 };
 
-/* Who rolls when this is put: all users of a new content, and of the stored one who returned to the content before. */
+/* Collects the pipelines that the PUT will update. New settings affect every pipeline that uses the connector. If the
+ * settings equal the stored ones (is_stored), only pipelines that were rolled back to earlier settings are affected. */
 static void find_rolled(struct request *req, bool is_stored, struct rolled *roll)
 {
     const struct control *control = backend_control(req->backend);
@@ -150,7 +153,8 @@ static void find_rolled(struct request *req, bool is_stored, struct rolled *roll
     }
 }
 
-/* Nothing if the change did the pipeline no harm. One that took its group back runs, but not with what was put. */
+/* Writes a "not_running" entry unless the pipeline runs with the new settings. A pipeline that caused a rollback is
+ * listed too, because it runs with the old settings. */
 static void put_trouble(struct json_writer *w, const char *name, const struct instance *instance)
 {
     if (instance == NULL) return;
@@ -168,7 +172,7 @@ static void respond_rolled(struct request *req, const struct rolled *roll, const
 {
     struct json_writer *w = request_json(req);
     connector_spec_write(w, spec, false);
-    w->out->length--;                                         /* the closing brace: one more member follows */
+    w->out->length--; /* Remove the closing brace to append more fields. */
     text_append_cstr(w->out, ",");
     *w = json_writer_of(w->out);
     json_field_array(w, "rolled_pipelines");
@@ -192,7 +196,7 @@ static bool poll_rolled(struct request *req, bool is_late)
         return true;
     }
     if (connector->changed_index > roll->index) {
-        request_fail(req, 409, "superseded", "The content put was superseded by another one before all users of '%s' ran with it", roll->name);
+        request_fail(req, 409, "superseded", "Another update of connector '%s' superseded this one before it reached all pipelines", roll->name);
         return true;
     }
     for (uint32_t i = 0; !is_late && i < roll->count; i++) {
@@ -229,7 +233,7 @@ void api_connector_put(struct request *req)
     else request_propose(req, put_command(req, &spec, true), on_replaced);
 }
 
-/* ---- DELETE ---- */
+/* ---- Deleting a connector ---- */
 static void fail_in_use(struct request *req, const char *name)
 {
     const struct group **users = NULL;

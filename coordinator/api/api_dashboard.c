@@ -1,5 +1,5 @@
-/* The dashboard at /ui/: the files of web/, which the assembler copies into the binary, as they are and packed by gzip. They hold no
- * data, so no key is asked for; what the page shows comes from the API, with the key of whoever looks. */
+/* Serves the dashboard at /ui/. The files of web/ are embedded in the binary, both plain and gzip-compressed. They
+ * contain no cluster data, so they require no API key. The page fetches its data from the API with the user's key. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -30,7 +30,8 @@ static const struct file *file_named(const char *name)
     return NULL;
 }
 
-/* The page may ask every coordinator, so that it outlives the one that served it; no other host. */
+/* Adds the Content-Security-Policy header. The page may connect to any coordinator, so it keeps working if the
+ * coordinator that served it fails. All other hosts are blocked. */
 static void add_policy(struct request *req)
 {
     OWNED(text_builder) policy = { 0 };
@@ -47,7 +48,8 @@ static void respond_file(struct request *req, const struct file *file)
     char etag[24];
     (void)snprintf(etag, sizeof etag, "\"%016" PRIx64 "\"", bytes_hash(BYTES_HASH_SEED, plain.data, plain.length));
     request_header(req, "etag", etag);
-    request_header(req, "cache-control", "no-cache");                     /* an old module beside a new one is hard to find */
+    /* Always revalidate, so that old and new modules are never mixed. */
+    request_header(req, "cache-control", "no-cache");
     request_header(req, "x-content-type-options", "nosniff");
     request_header(req, "referrer-policy", "no-referrer");
     add_policy(req);
@@ -74,7 +76,7 @@ void api_dashboard(struct request *req)
     respond_file(req, file_named("index.html"));
 }
 
-/* Relative, so that it holds behind a proxy that serves perun below a path of its own. */
+/* Redirects /ui to /ui/. The location is relative so that it works behind a proxy that adds a path prefix. */
 void api_dashboard_moved(struct request *req)
 {
     request_header(req, "location", "ui/");

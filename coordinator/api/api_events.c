@@ -1,4 +1,4 @@
-/* The history of the cluster: in pages, and as a stream of server-sent events. */
+/* Serves the cluster's event history, as a paginated list and as a stream of server-sent events. */
 #include <inttypes.h>
 
 #include "common/base/clock.h"
@@ -8,7 +8,7 @@
 
 #define STREAM_COMMENT_MS 15000u
 #define STREAM_COUNTERS_MS 1000u
-#define STREAM_ANSWER_MS 3000u          /* of a worker */
+#define STREAM_ANSWER_MS 3000u /* Timeout for a request to a worker. */
 
 static uint64_t last_index(const struct control *control)
 {
@@ -20,7 +20,7 @@ static uint64_t first_index(const struct control *control)
     return control->history_count == 0 ? 0 : control_history(control, 0)->index;
 }
 
-/* Place of the first event behind `since`. */
+/* Returns the history position of the first event whose log index is greater than `since`. */
 static uint32_t place_behind(const struct control *control, uint64_t since)
 {
     uint32_t low = 0, high = control->history_count;
@@ -35,12 +35,12 @@ static uint32_t place_behind(const struct control *control, uint64_t since)
 struct selection {
     uint64_t since;
     uint64_t limit;
-    uint64_t last;                     /* the newest so many; 0: from the oldest on */
+    uint64_t last; /* Return only this many of the newest events. 0 starts at the oldest event. */
     struct text kind;
     struct text subject;
 };
 
-/* A group is the subject of what befalls its pipelines, too. */
+/* Returns true if the event concerns `subject`. A group name also matches the events of the group's pipelines. */
 static bool is_about(const struct history_event *event, struct text subject)
 {
     struct text id = text_of(event->subject_id);
@@ -54,7 +54,7 @@ static bool passes(const struct selection *selection, const struct history_event
     return selection->subject.length == 0 || is_about(event, selection->subject);
 }
 
-/* False: req is answered with 400. */
+/* Parses the query parameters. On error, responds with 400 and returns false. */
 static bool read_selection(struct request *req, struct selection *out)
 {
     int kind = 0;
@@ -66,11 +66,11 @@ static bool read_selection(struct request *req, struct selection *out)
     (void)http_request_query(req->received, "subject", &out->subject);
     bool has_kind = http_request_query(req->received, "kind", &out->kind), is_empty = out->limit == 0 || (has_last && out->last == 0);
     if (!is_empty && (!has_kind || names_find(&history_kind_names, out->kind, &kind))) return true;
-    request_fail(req, 400, "invalid_parameter", "%s", is_empty ? "limit and last must be numbers from 1 to 1000" : "kind is not known");
+    request_fail(req, 400, "invalid_parameter", "%s", is_empty ? "limit and last must be numbers from 1 to 1000" : "kind is not a known event kind");
     return false;
 }
 
-/* Place of the first event to show. */
+/* Returns the history position at which the response starts. */
 static uint32_t first_selected(const struct control *control, const struct selection *selection)
 {
     uint32_t first = place_behind(control, selection->since), at = control->history_count;
@@ -108,9 +108,10 @@ void api_events_list(struct request *req)
     request_respond_json(req, 200);
 }
 
-/* ---- stream ---- */
-struct question {                      /* to a worker; freed by its answer, which may come after the end of the stream */
-    struct stream *stream;             /* NULL: that has ended */
+/* ---- Event stream ---- */
+/* A metrics request to a worker. The response callback frees it, possibly after the stream has ended. */
+struct question {
+    struct stream *stream; /* NULL once the stream has ended. */
     struct http_client_request *call;
 };
 
@@ -118,11 +119,11 @@ struct stream {
     struct list node;
     struct request *req;
     uint64_t sent_index;
-    uint64_t sent_revision;            /* of the telemetry */
+    uint64_t sent_revision; /* The telemetry revision that was last sent. */
     struct net_timer *comment, *counters, *members, *operators;
     bool awaits_members;
-    const char *group, *pipeline;      /* whose operators are wanted */
-    struct question *question;         /* NULL: none is on its way */
+    const char *group, *pipeline; /* The pipeline whose operator metrics the client requested, or NULL. */
+    struct question *question; /* The worker request in flight, or NULL. */
 };
 
 static void stream_free(void *state)
@@ -139,19 +140,21 @@ static void stream_free(void *state)
     http_client_cancel(stream->question->call);
 }
 
-/* A key leaves as many places free as it holds, so one that takes all it can get leaves half to the others. False: req is answered. */
+/* Reserves a stream slot, or responds with 503 and returns false. An API key must leave as many slots free as it holds,
+ * so a single key can use at most half of them. */
 static bool take_place(struct request *req)
 {
     uint32_t held = 0, all = 0;
     LIST_EACH(node, &req->api->requests) {
         const struct request *other = container_of(node, struct request, node);
-        if (!other->is_stream || other->http == NULL) continue;          /* a trace outlives its reader for a moment */
+        /* A trace lingers briefly after its client disconnects. */
+        if (!other->is_stream || other->http == NULL) continue;
         all++;
         held += strcmp(other->actor, req->actor) == 0;
     }
     if (all + held >= 2 * LIMIT_STREAMS_MAX) {
-        request_fail(req, 503, "overloaded", "Too many streams are open here, %u with the key '%s' and %u with others: close a trace or a dashboard, "
-                     "or ask another coordinator", held, req->actor, all - held);
+        request_fail(req, 503, "overloaded", "Too many open streams on this coordinator (%u with key '%s', %u with other keys). "
+                                             "Close a trace or a dashboard, or use another coordinator", held, req->actor, all - held);
         return false;
     }
     req->api->streams_count++;
@@ -188,7 +191,7 @@ static void on_stream_gone(struct request *req)
     request_free(req);
 }
 
-/* May free the stream. */
+/* Sends a chunk. Closes and frees the stream if the client is too slow. */
 static void stream_put(struct stream *stream, struct text piece)
 {
     if (piece.length > 0) http_stream_send(stream->req->http, piece);
@@ -202,7 +205,8 @@ static void stream_send(struct stream *stream, const struct control *control)
         const struct history_event *event = control_history(control, i);
         struct json_writer w = json_writer_of(&piece);
         bool is_last = i + 1 == control->history_count || control_history(control, i + 1)->index != event->index;
-        if (is_last) text_append_format(&piece, "id: %" PRIu64 "\n", event->index);           /* who resumes there has all of that index */
+        /* Only the last event of a log index carries the id, so a client that resumes from that id misses nothing. */
+        if (is_last) text_append_format(&piece, "id: %" PRIu64 "\n", event->index);
         text_append_format(&piece, "event: %s\ndata: ", history_kind_name(event->kind));
         view_event(&w, event);
         text_append_cstr(&piece, "\n\n");
@@ -229,7 +233,7 @@ void api_events_stream_stop(struct api *api)
 static void on_comment(void *arg)
 {
     struct stream *stream = arg;
-    http_stream_send(stream->req->http, TEXT(": still here\n\n"));
+    http_stream_send(stream->req->http, TEXT(": keep-alive\n\n"));
 }
 
 static void put_memory(struct json_writer *w, const struct backend *backend, uint64_t since)
@@ -247,7 +251,7 @@ static void put_memory(struct json_writer *w, const struct backend *backend, uin
     json_end_array(w);
 }
 
-/* Without an id: it is no part of the history. */
+/* Sends a "counters" event. It has no id because it is not part of the history. */
 static void on_counters(void *arg)
 {
     struct stream *stream = arg;
@@ -284,7 +288,7 @@ void api_events_stream_members(struct api *api, struct text members)
     }
 }
 
-/* May free the stream. */
+/* Sends an "operators" event. May free the stream. */
 static void send_operators(struct stream *stream, const struct http_response *response)
 {
     OWNED(text_builder) piece = { 0 };
@@ -307,7 +311,7 @@ static void on_operators_answer(void *arg, const struct http_response *response)
     send_operators(stream, response);
 }
 
-/* Only the worker that runs the pipeline knows them. */
+/* Requests the operator metrics from the worker that runs the pipeline. Coordinators do not store them. */
 static void on_operators(void *arg)
 {
     struct stream *stream = arg;
@@ -325,7 +329,8 @@ static void on_operators(void *arg)
     stream->question->call = inject_call(stream->req, worker, instance->pipeline_id, "metrics", TEXT(""), on_operators_answer, stream->question);
 }
 
-/* ?operators=GROUP/PIPELINE; both stay NULL without it. False: req is answered with 400. */
+/* Parses ?operators=GROUP/PIPELINE, and leaves the outputs unchanged if it is absent. On error, responds with 400 and
+ * returns false. */
 static bool read_pipeline(struct request *req, const char **group, const char **pipeline)
 {
     struct text path;

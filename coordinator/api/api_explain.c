@@ -1,4 +1,5 @@
-/* A dry run of a deployment: what would change, where each pipeline would go, and why. Nothing is stored. */
+/* Dry run of a deployment. Reports which pipelines would change, which worker each would run on, and why. Nothing is
+ * stored. */
 #include <stdlib.h>
 
 #include "common/base/clock.h"
@@ -6,7 +7,8 @@
 #include "common/vpl/secrets.h"
 #include "coordinator/api/api_common.h"
 
-/* "unreached" of a candidate, and the same behind its reason. */
+/* Writes the "unreached" field, which lists the connectors that the candidate worker cannot reach. Also appends them to
+ * `reason`. */
 static void put_unreached(struct json_writer *w, const struct placement_candidate *candidate, const struct plan_use *use, struct text_builder *reason)
 {
     char since[CLOCK_RFC3339_BYTES];
@@ -20,20 +22,20 @@ static void put_unreached(struct json_writer *w, const struct placement_candidat
         json_field_cstr(w, "error", waiting->error);
         json_end_object(w);
         clock_format_rfc3339((int64_t)waiting->since_ms, since);
-        text_append_format(reason, "; connector %s unreachable from here since %s: %s", waiting->connector, since, waiting->error);
+        text_append_format(reason, "; connector %s unreachable from this worker since %s: %s", waiting->connector, since, waiting->error);
     }
     json_end_array(w);
 }
 
-/* ---- candidates ---- */
+/* ---- Candidate workers ---- */
 struct explaining {
     struct placement *placement;
     const struct spec_pipeline *pipeline;
-    const struct plan_use *use;        /* of that pipeline */
-    struct map existing;               /* instances of the group of that name */
-    const char *first_worker;          /* of that pipeline; NULL: none takes its first replica */
-    bool moves;                        /* one of its replicas gets another worker than it has */
-    size_t shown_bytes;                /* candidates in the answer so far */
+    const struct plan_use *use; /* The connectors that the pipeline uses. */
+    struct map existing; /* The group's current instances, if it is already deployed. */
+    const char *first_worker; /* The worker chosen for replica 0, or NULL if no worker is eligible. */
+    bool moves; /* At least one replica would leave its current worker. */
+    size_t shown_bytes; /* Size of the candidate lists written so far. */
 };
 
 static void put_candidate(struct json_writer *w, const struct explaining *e, const struct placement_candidate *candidate)
@@ -44,7 +46,7 @@ static void put_candidate(struct json_writer *w, const struct explaining *e, con
     OWNED(text_builder) reason = { 0 };
     if (is_eligible) text_append_format(&reason, "%.2f pipelines per core", score);
     else text_append_cstr(&reason, placement_obstacle_text(obstacle));
-    if (is_eligible && candidate->is_unsteady) text_append_cstr(&reason, "; it has just come back");
+    if (is_eligible && candidate->is_unsteady) text_append_cstr(&reason, "; recently reconnected");
     json_begin_object(w);
     json_field_cstr(w, "worker_id", candidate->worker->id);
     json_field_bool(w, "eligible", is_eligible);
@@ -56,9 +58,11 @@ static void put_candidate(struct json_writer *w, const struct explaining *e, con
     json_end_object(w);
 }
 
-#define CANDIDATES_BYTES_MAX (4u << 20)  /* each worker for each instance would be gigabytes: behind this the lists are empty */
+/* Further candidates are omitted beyond this size. Listing every worker for every instance could take gigabytes. */
+#define CANDIDATES_BYTES_MAX (4u << 20)
 
-/* One instance; the candidates are shown as they were before it was placed. */
+/* Places one replica and writes the result, with the candidates as they were before the placement. Returns false if no
+ * worker is eligible. */
 static bool put_instance(struct json_writer *w, struct explaining *e, uint32_t replica, uint32_t *placed, uint32_t *placed_count)
 {
     struct placement *p = e->placement;
@@ -87,19 +91,20 @@ static bool put_instance(struct json_writer *w, struct explaining *e, uint32_t r
     return chosen >= 0;
 }
 
-/* ---- what changes ---- */
+/* ---- Changes to pipelines ---- */
 struct update {
-    const struct group *group;         /* NULL: it is new */
+    const struct group *group; /* NULL if the group is new. */
     const struct spec *spec;
     const struct compiled *compiled;
-    bool is_same;                      /* a PUT would do nothing at all */
+    bool is_same; /* The spec equals the stored spec, so a PUT would have no effect. */
 };
 
-struct effect {                        /* on the replicas of a pipeline */
+struct effect { /* The effect of an update on the replicas of one pipeline. */
     bool restarts, has_state, has_old_connector;
 };
 
-/* By the rule of the rollout itself. A program with the same text uses the same connectors. */
+/* Predicts the effect with instance_must_update, which the rollout also uses. The stored connector list can be reused
+ * here, because unchanged source code uses the same connectors. */
 static struct effect effect_of(const struct update *u, const struct map *existing, uint32_t at, const struct spec_pipeline *before)
 {
     struct effect effect = { 0 };
@@ -117,7 +122,7 @@ static struct effect effect_of(const struct update *u, const struct map *existin
     return effect;
 }
 
-/* NULL: none. */
+/* Returns the value of the "change" field, or NULL if the pipeline is unchanged. */
 static const char *change_of(const struct update *u, uint32_t at, const struct spec_pipeline *before, struct effect effect)
 {
     static const struct text_list none;
@@ -159,8 +164,8 @@ static void put_gone(struct json_writer *w, const struct update *u)
     }
 }
 
-/* ---- the answer ---- */
-/* "pipelines", "feasible" and "placements". */
+/* ---- Response ---- */
+/* Writes the fields "pipelines", "feasible" and "placements". */
 static void put_plan(struct json_writer *outer, const struct control *control, const struct update *u)
 {
     OWNED(placement) placement = { 0 };
@@ -208,7 +213,8 @@ void api_respond_dry_run(struct request *req, struct spec *spec, const struct gr
     request_respond_json(req, 200);
 }
 
-/* What differs in passwords alone is the same: else a viewer could try them out. Where more differs, they are not put in. */
+/* Prevents a viewer from guessing passwords with dry runs. A program that differs from the stored program only in its
+ * passwords is treated as unchanged. Any other program gets placeholders instead of the stored passwords. */
 static void level_secrets(struct spec *spec, const struct group *group)
 {
     for (uint32_t i = 0; group != NULL && i < spec->pipelines.count; i++) {

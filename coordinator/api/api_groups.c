@@ -1,4 +1,5 @@
-/* Pipeline groups: compile, plan, store, and wait until they run. */
+/* Handlers for /pipeline-groups. A deployment compiles the programs, plans their placement, commits the group and waits
+ * until its pipelines run. */
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
@@ -6,9 +7,9 @@
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/cluster_metrics.h"
 
-#define ATTEMPTS_MAX 5u                  /* of a handler whose plan was overtaken by another write */
+#define ATTEMPTS_MAX 5u /* Limit on attempts when concurrent writes invalidate the plan. */
 
-/* ---- reading ---- */
+/* ---- Reading groups ---- */
 static void put_group(struct json_writer *w, const void *item, const struct request *req)
 {
     view_group(w, backend_control(req->backend), item);
@@ -59,13 +60,13 @@ void api_group_history(struct request *req)
     request_respond_json(req, 200);
 }
 
-/* ---- a write on its way ---- */
+/* ---- Waiting for a deployment ---- */
 struct deploy {
     const char *group_id;
-    uint32_t version;                    /* that was put; 0: not known */
+    uint32_t version; /* The version being deployed, or 0 if unknown. */
     uint64_t wait_ms;
-    unsigned status;                     /* of the answer */
-    uint64_t committed_ms;               /* monotonic */
+    unsigned status; /* HTTP status to send on success. */
+    uint64_t committed_ms; /* Monotonic time. */
 };
 
 static bool is_settled(const struct group *group)
@@ -84,7 +85,8 @@ static bool poll_deployed(struct request *req, bool is_late)
     const struct deploy *deploy = req->state;
     const struct group *group = control_group(backend_control(req->backend), deploy->group_id);
     if (group == NULL) {
-        request_fail(req, 409, "superseded", "The group was deleted after it was put");       /* 404 would say that it never was */
+        /* Not 404, which would suggest that the write had failed. */
+        request_fail(req, 409, "superseded", "The group was saved, but another request then deleted it");
         return true;
     }
     if (is_superseded(deploy, group)) {
@@ -109,7 +111,8 @@ static void begin_deploy(struct request *req, const char *group_id, uint32_t ver
     deploy->committed_ms = clock_monotonic_ms();
 }
 
-/* Stored before, but not answered: only the waiting is left. */
+/* If an earlier request with this idempotency key already stored the group, waits for that deployment and returns
+ * true. */
 static bool resume(struct request *req, unsigned status)
 {
     uint64_t wait_ms;
@@ -123,7 +126,7 @@ static bool resume(struct request *req, unsigned status)
 static void start_over(struct request *req)
 {
     if (++req->attempts < ATTEMPTS_MAX) request_execute(req);
-    else request_fail(req, 503, "overloaded", "The group is changed by others all the time; try again");
+    else request_fail(req, 503, "overloaded", "Other requests keep changing the group. Try again");
 }
 
 static void on_put(struct request *req, uint64_t index, int result)
@@ -139,12 +142,12 @@ static void on_put(struct request *req, uint64_t index, int result)
     case ERR_NOT_FOUND:
     case ERR_STALE:
     case ERR_CONFLICT:
-    case ERR_INVALID: start_over(req); return;               /* the state moved on since it was planned: look again */
+    case ERR_INVALID: start_over(req); return; /* The replicated state changed after planning, so plan again. */
     default: request_fail_refused(req, result);
     }
 }
 
-/* ---- spec -> command ---- */
+/* ---- Creating and updating groups ---- */
 struct spec *api_read_spec(struct request *req, const char *path_name)
 {
     struct spec *spec = NULL;
@@ -169,12 +172,12 @@ void api_restore_secrets(struct spec *spec, const struct group *group)
     }
 }
 
-struct put {                             /* what the three writes have in common */
+struct put { /* Parameters of a create, update or rollback. */
     const struct spec *spec;
-    const struct group *group;           /* NULL: create */
+    const struct group *group; /* NULL when creating a group. */
     enum version_action action;
     unsigned status;
-    bool needs_worker;                   /* 503 if nothing can be placed */
+    bool needs_worker; /* Respond with 503 if no instance can be placed. */
 };
 
 static void propose_put(struct request *req, const struct put *put)
@@ -190,7 +193,7 @@ static void propose_put(struct request *req, const struct put *put)
         plan_group_put(&input, put->spec, compiled->uses, compiled->diagnostics, put->group, put->action, &unplaced);
     if (put->needs_worker && unplaced == spec_instances(put->spec)) {
         command_free(command);
-        request_fail(req, 503, "no_workers_available", "No ready worker has room for the pipelines of '%s'", put->spec->name);
+        request_fail(req, 503, "no_workers_available", "No ready worker has capacity for the pipelines of '%s'", put->spec->name);
         return;
     }
     request_claim(req, command, command->group_put.id);
@@ -210,7 +213,7 @@ void api_group_create(struct request *req)
         else if (spec_equal(group->spec, spec))
             api_respond_group(req, 200, group);
         else
-            request_fail(req, 409, "group_exists", "A pipeline group '%s' with another content already exists", spec->name);
+            request_fail(req, 409, "group_exists", "Pipeline group '%s' already exists with a different spec", spec->name);
     }
     spec_free(spec);
 }
@@ -236,7 +239,7 @@ void api_group_put(struct request *req)
     else create_or_update(req);
 }
 
-/* ---- rollback ---- */
+/* ---- Rolling back a group ---- */
 void api_group_rollback(struct request *req)
 {
     uint64_t number;
@@ -260,7 +263,7 @@ void api_group_rollback(struct request *req)
     spec_free(spec);
 }
 
-/* ---- delete ---- */
+/* ---- Deleting a group ---- */
 static void on_deleted(struct request *req, uint64_t index, int result)
 {
     (void)index;

@@ -1,4 +1,4 @@
-/* Health and the figures of this process: from memory, waiting for nothing. */
+/* Health checks and metrics of this process. These handlers use local data and never wait for another node. */
 #include <stdio.h>
 
 #include "common/base/clock.h"
@@ -9,7 +9,8 @@
 
 #define LOOP_LAG_MS_MAX 2000u
 
-/* Without a leader nobody notices a lost worker: the counts say nothing of now. */
+/* Returns the "status" of /health. Worker counts are ignored while there is no leader, because lost workers go
+ * undetected then. */
 static const char *health_word(const struct control_counts *counts, const struct replog_status *status)
 {
     if (!status->is_caught_up) return "not_ready";
@@ -80,10 +81,10 @@ void api_ready(struct request *req)
 {
     struct replog_status status = backend_status(req->backend);
     if (status.is_caught_up) request_respond(req, 200, TEXT("{\"status\":\"ready\",\"role\":\"coordinator\"}"));
-    else request_respond(req, 503, TEXT("{\"status\":\"not_ready\",\"role\":\"coordinator\",\"reason\":\"Not caught up since the start\"}"));
+    else request_respond(req, 503, TEXT("{\"status\":\"not_ready\",\"role\":\"coordinator\",\"reason\":\"Still catching up after startup\"}"));
 }
 
-/* ---- checks ---- */
+/* ---- /livez and /readyz ---- */
 static void respond_checks(struct request *req, const char *good, const char *bad, const struct api_check *checks, size_t count)
 {
     bool is_ok = api_append_checks(request_json(req)->out, "coordinator", good, bad, checks, count);
@@ -93,7 +94,7 @@ static void respond_checks(struct request *req, const char *good, const char *ba
 void api_livez(struct request *req)
 {
     uint64_t now = clock_monotonic_ms(), lag_ms = req->api->loop_lag_ms;
-    if (now > req->api->tick_due_ms + lag_ms) lag_ms = now - req->api->tick_due_ms;        /* the tick itself is late */
+    if (now > req->api->tick_due_ms + lag_ms) lag_ms = now - req->api->tick_due_ms; /* The next tick is overdue. */
     char lag[24];
     (void)snprintf(lag, sizeof lag, "%llu ms", (unsigned long long)lag_ms);
     respond_checks(req, "ok", "failed", &(struct api_check){ "event_loop", lag_ms < LOOP_LAG_MS_MAX, lag }, 1);
@@ -107,7 +108,7 @@ void api_readyz(struct request *req)
     (void)snprintf(leader, sizeof leader, status.leader_id == 0 ? "none known" : "node %u", status.leader_id);
     (void)snprintf(applied, sizeof applied, "index %llu", (unsigned long long)status.applied_index);
     const struct api_check checks[] = {
-        { "storage", !api->is_storage_full, api->is_storage_full ? "nearly full" : status.is_damaged ? "damaged, to be replaced" : "ok" },
+        { "storage", !api->is_storage_full, api->is_storage_full ? "nearly full" : status.is_damaged ? "damaged, awaiting the next snapshot" : "ok" },
         { "leader", status.leader_id != 0, leader },
         { "applied", status.is_caught_up, applied },
         { "stopping", !api->is_stopping, api->is_stopping ? "stopping" : "no" },

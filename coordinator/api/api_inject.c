@@ -1,4 +1,5 @@
-/* POST inject: one event to the worker that runs the pipeline, waiting up to 3 s while nobody does. */
+/* POST .../inject sends one event to the worker that runs the pipeline. It waits up to 3 s if the pipeline is not
+ * running. */
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
@@ -10,7 +11,7 @@
 struct injection {
     const char *pipeline_id;
     const char *name;
-    const char *worker_id;               /* of the call that is under way */
+    const char *worker_id; /* The worker that the current call was sent to. */
     struct text body;
     uint64_t until_ms;
 };
@@ -20,7 +21,7 @@ static bool poll_runner(struct request *req, bool is_late);
 static void fail_routing(struct request *req, const char *why)
 {
     const struct injection *injection = req->state;
-    request_fail(req, 502, "routing_failed", "Pipeline '%s' did not take the event: %s", injection->name, why);
+    request_fail(req, 502, "routing_failed", "Pipeline '%s' did not accept the event: %s", injection->name, why);
 }
 
 static void respond_injected(struct request *req, struct text answer)
@@ -48,7 +49,7 @@ static void on_answer(void *arg, const struct http_response *response)
 {
     struct request *req = arg;
     const struct injection *injection = req->state;
-    /* These say that the event was not taken: the instance may be there, or elsewhere, in a moment. */
+    /* After these errors the event was not processed, so a retry is safe. The pipeline may be starting or migrating. */
     bool is_not_taken = response->error == ERR_UNREACHABLE || (response->error == 0 && (response->status == 404 || response->status == 503));
     if (is_not_taken && clock_monotonic_ms() + 50 < injection->until_ms) {
         request_retry(req, 20, injection->until_ms, poll_runner);
@@ -75,7 +76,7 @@ static bool poll_runner(struct request *req, bool is_late)
     return true;
 }
 
-/* False: req is answered. */
+/* Reads the event from the body. On error, responds with 400 and returns false. */
 static bool read_event(struct request *req, struct text *type, const struct json **fields)
 {
     if (!api_body_fields(req, "event_type fields") || !api_body_text(req, "event_type", type)) return false;

@@ -1,4 +1,4 @@
-/* POST inject-batch: many events, sorted by the instance they go to, one call for each instance. */
+/* POST .../inject-batch groups events by target instance and sends one request to each instance. */
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
@@ -9,26 +9,26 @@
 
 #define RUNNER_WAIT_MS 3000u
 
-struct share {                           /* the events of one replica */
+struct share { /* The events that go to one replica. */
     struct request *req;
-    const char *pipeline_id;             /* NULL: it has no instance */
+    const char *pipeline_id; /* NULL if the replica has no instance. */
     const char *name;
-    struct text_builder events;          /* {"events":[ ... */
+    struct text_builder events; /* The request body being built, without its closing "]}". */
     uint64_t count;
 };
 
 struct batch {
-    struct share *shares;                /* one per replica of each pipeline, in the order of the spec */
+    struct share *shares; /* One part for each replica of each pipeline, in spec order. */
     uint32_t count;
-    uint32_t *firsts;                    /* of each pipeline: the share of its replica 0 */
-    uint32_t open;                       /* calls without an answer */
-    bool has_answer;                     /* of a worker that took its share, whatever became of the events */
+    uint32_t *firsts; /* For each pipeline, the index in `parts` of its replica 0. */
+    uint32_t open; /* Number of worker calls in flight. */
+    bool has_answer; /* At least one worker processed its part, even if individual events failed. */
     uint64_t sent;
     uint64_t failed;
     uint64_t began_ns;
-    struct text_builder outputs;         /* of all answers, with commas */
+    struct text_builder outputs; /* The output events of all responses, as comma-separated JSON. */
     struct text_builder errors;
-    const char *first_error;             /* in words */
+    const char *first_error; /* The first error message, or NULL. */
 };
 
 static void batch_free(void *state)
@@ -39,12 +39,12 @@ static void batch_free(void *state)
     text_builder_free(&batch->errors);
 }
 
-/* ---- answers ---- */
+/* ---- Sending events and collecting responses ---- */
 static void respond_batch(struct request *req, const struct batch *batch)
 {
     struct json_writer *w = request_json(req);
     if (batch->failed > 0 && !batch->has_answer) {
-        request_fail(req, 502, "routing_failed", "No running instance took the events; %s", batch->first_error);
+        request_fail(req, 502, "routing_failed", "No running instance accepted the events (%s)", batch->first_error);
         return;
     }
     json_begin_object(w);
@@ -56,7 +56,7 @@ static void respond_batch(struct request *req, const struct batch *batch)
     request_respond_json(req, 200);
 }
 
-/* `count` of its events were not taken. */
+/* Records that `count` events of this part were not accepted. */
 static void share_fail(struct batch *batch, const struct share *share, uint64_t count, const char *why)
 {
     OWNED(text_builder) text = { 0 };
@@ -73,14 +73,14 @@ static void take_answer(struct batch *batch, const struct share *share, struct t
     struct json *root = NULL;
     struct json_error why;
     if (json_parse_bounded(&root, answer, LIMIT_JSON_NODES_BATCH_MAX, &why) != 0) {
-        share_fail(batch, share, share->count, "the worker's answer is no JSON");
+        share_fail(batch, share, share->count, "the worker's response is not valid JSON");
         return;
     }
     uint64_t accepted = json_u64_or(root, "accepted", share->count);
     if (accepted > share->count) accepted = share->count;
     batch->has_answer = true;
     batch->sent += accepted;
-    if (accepted < share->count) share_fail(batch, share, share->count - accepted, "events failed, or no stream takes their type");
+    if (accepted < share->count) share_fail(batch, share, share->count - accepted, "some events failed, or no stream consumes their event type");
     for (const struct json *item = json_first(json_get(root, "output_events")); item != NULL; item = json_next(item)) {
         struct json_writer w = json_writer_of(&batch->outputs);
         if (batch->outputs.length > 0) text_append_char(&batch->outputs, ',');
@@ -108,14 +108,15 @@ static void on_answer(void *arg, const struct http_response *response)
     if (--batch->open == 0) respond_batch(req, batch);
 }
 
-/* Sends what has a runner; waits for the others as long as it may. */
+/* Waits until all target instances are running, then sends the events. On timeout, sends to the running instances
+ * only. */
 static bool poll_runners(struct request *req, bool is_late)
 {
     struct batch *batch = req->state;
     const struct control *control = backend_control(req->backend);
     for (uint32_t i = 0; !is_late && i < batch->count; i++)
         if (batch->shares[i].count > 0 && inject_runner(control_instance(control, batch->shares[i].pipeline_id)) == NULL) return false;
-    batch->open = 1;                                       /* this loop itself */
+    batch->open = 1; /* An extra count that prevents a response before the loop ends. */
     for (uint32_t i = 0; i < batch->count; i++) {
         struct share *share = &batch->shares[i];
         if (share->count == 0) continue;
@@ -132,7 +133,7 @@ static bool poll_runners(struct request *req, bool is_late)
     return true;
 }
 
-/* ---- reading ---- */
+/* ---- Parsing the request ---- */
 static void add_event(struct request *req, const struct group *group, struct text type, const struct json *fields, struct text fields_text)
 {
     struct batch *batch = req->state;
@@ -168,7 +169,7 @@ static bool add_list(struct request *req, const struct group *group, const struc
         if (!is_known) fail_event(req, place, text_builder_cstr(&why));
         if (!is_known) return false;
         if (json_as_text(json_get(item, "event_type"), &type) != 0 || type.length == 0) {
-            fail_event(req, place, "event_type must be a text");
+            fail_event(req, place, "event_type must be a string");
             return false;
         }
         if (fields != NULL && !json_is(fields, JSON_OBJECT) && !json_is(fields, JSON_NULL)) {
@@ -180,7 +181,8 @@ static bool add_list(struct request *req, const struct group *group, const struc
     return true;
 }
 
-/* A line of text. Of a JSON line the event type is a member, and the rest are the fields. False: req is answered. */
+/* Adds the event from one line of events_text. A JSON line carries its type in the field "event_type" or "type". On
+ * error, responds with 422 and returns false. */
 static bool add_line(struct request *req, const struct group *group, const struct evt_event *event)
 {
     struct json *fields = NULL;
@@ -235,7 +237,8 @@ static void begin_batch(struct request *req, const struct group *group)
     }
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
-        if (instance->pipeline >= group->spec->pipelines.count || instance->replica >= pipelines[instance->pipeline].replicas) continue;     /* it leaves */
+        /* Skip instances that are being removed. */
+        if (instance->pipeline >= group->spec->pipelines.count || instance->replica >= pipelines[instance->pipeline].replicas) continue;
         batch->shares[batch->firsts[instance->pipeline] + instance->replica].pipeline_id = request_copy(req, instance->pipeline_id);
     }
 }
@@ -253,7 +256,7 @@ void api_group_inject_batch(struct request *req)
     bool has_events = json_is(events, JSON_ARRAY), has_text = json_as_text(lines, &source) == 0;
     if (!api_body_fields(req, "events events_text")) return;
     if ((events == NULL) == (lines == NULL) || has_events == has_text) {
-        request_fail(req, 400, "invalid_request", "Either events (a list) or events_text (a text) is required");
+        request_fail(req, 400, "invalid_request", "Exactly one of events (an array) and events_text (a string) is required");
         return;
     }
     const struct group *group = api_group(req);

@@ -1,4 +1,5 @@
-/* What coordinators tell each other: facts for the leader, and the pulse of each. */
+/* Endpoints that coordinators call on each other. Followers send commands and closed worker sessions ("facts") to the
+ * leader. All coordinators exchange gossip and telemetry. */
 
 #include "common/base/clock.h"
 #include "common/base/log.h"
@@ -6,9 +7,9 @@
 #include "coordinator/api/api_common.h"
 #include "coordinator/sessions/leader_rpc.h"
 
-#define FACTS_TIMEOUT_MS 2500u           /* below that of the sender, who then knows the outcome */
+#define FACTS_TIMEOUT_MS 2500u /* Shorter than the sender's timeout, so that the sender receives the outcome. */
 
-/* ---- facts ---- */
+/* ---- POST /internal/v1/facts ---- */
 struct fact_result {
     struct facts *facts;
     int status;
@@ -19,7 +20,7 @@ struct facts {
     struct request *req;
     struct fact_result *results;
     uint32_t count;
-    uint32_t open;                       /* proposed and not answered */
+    uint32_t open; /* Number of proposals that have not completed. */
 };
 
 static void respond_facts(struct facts *facts)
@@ -86,7 +87,7 @@ void api_internal_facts(struct request *req)
 {
     const struct json *list = json_get(req->body, "commands");
     if (!backend_is_leader(req->backend)) {
-        request_fail(req, 421, "not_leader", "Not the leader coordinator: node %u does not lead", req->backend->node_id);
+        request_fail(req, 421, "not_leader", "Not the leader coordinator: node %u is not the leader", req->backend->node_id);
         return;
     }
     take_closed(req, (uint32_t)json_u64_or(req->body, "node", 0));
@@ -103,7 +104,7 @@ void api_internal_facts(struct request *req)
     if (facts->open == 0) respond_facts(facts);
 }
 
-/* ---- gossip ---- */
+/* ---- Gossip and telemetry ---- */
 static void take_claims(struct request *req, uint32_t node, uint64_t now)
 {
     const struct backend *backend = req->backend;
@@ -128,7 +129,8 @@ static void take_claims(struct request *req, uint32_t node, uint64_t now)
     free(claims);
 }
 
-/* A first coordinator that was started alone, later had others, and lost its disk: it has begun a second group. */
+/* Warns once if a single-node cluster receives gossip from an unknown coordinator. This happens when the coordinator
+ * that founded a Raft cluster loses its disk and bootstraps a second cluster on restart. */
 static void check_sender(struct request *req, uint32_t node)
 {
     const struct control *control = backend_control(req->backend);
@@ -137,8 +139,8 @@ static void check_sender(struct request *req, uint32_t node)
     req->api->is_stranger_said = true;
     OWNED(text_builder) cause = { 0 };
     const char *url = json_text_or(req->body, "url", "URL");
-    text_append_format(&cause, "this coordinator is a group of its own, but %s counts it as a member of another one: if it has lost its disk, stop it, "
-                               "empty its folder and start it with --join %s", url, url);
+    text_append_format(&cause, "this coordinator forms its own cluster, but %s lists it as a member of another cluster. "
+                               "If it lost its disk, stop it, empty its data directory and start it with --join %s", url, url);
     log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote(text_builder_cstr(&cause)));
 }
 

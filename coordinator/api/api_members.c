@@ -1,4 +1,4 @@
-/* The members of the group as Raft sees them, and handing leadership over. */
+/* Handlers for Raft cluster membership and leadership transfer. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -27,8 +27,8 @@ static const struct replog_peer_status *find_peer(const struct replog_peer_statu
     return NULL;
 }
 
-/* ---- one member ---- */
-struct cluster_view {                    /* taken once for an answer */
+/* ---- Member status ---- */
+struct cluster_view { /* The Raft status, read once per response. */
     struct replog_status status;
     struct replog_peer_status peers[LIMIT_RAFT_NODES_MAX];
     size_t peers_count;
@@ -51,7 +51,8 @@ static const char *member_word(const struct cluster_view *view, const struct bac
 {
     const struct replog_peer_status *peer = find_peer(view->peers, view->peers_count, node_id);
     const struct member *member = control_member(backend_control(backend), node_id);
-    bool is_spare = member != NULL && member->is_spare;          /* it has nothing to catch up for */
+    /* A permanent spare is not waiting for promotion, so being a non-voter does not make it CATCHING_UP. */
+    bool is_spare = member != NULL && member->is_spare;
     if (node_id == backend->node_id) return view->status.role == REPLOG_SPARE && !is_spare ? "CATCHING_UP" : "HEALTHY";
     if (peer == NULL || !peer->is_reachable) return "UNREACHABLE";
     if ((!peer->is_voter && !is_spare) || (view->is_leader && lag_of(view, peer) > CATCHING_UP_ENTRIES)) return "CATCHING_UP";
@@ -95,7 +96,7 @@ static void put_member(struct json_writer *w, const struct cluster_view *view, c
     json_end_object(w);
 }
 
-/* ---- answers, here or from the leader ---- */
+/* ---- GET /members ---- */
 static uint32_t healthy_voters(const struct cluster_view *view, const struct backend *backend)
 {
     uint32_t count = 0;
@@ -131,12 +132,12 @@ static void respond_members(struct request *req)
     request_respond_json(req, 200);
 }
 
-/* NULL: the request has its answer. */
+/* Returns the member named in the path. On error, responds with 400 or 404 and returns NULL. */
 static const struct member *named_member(struct request *req)
 {
     uint64_t node_id = 0;
     if (text_parse_u64(text_of(req->args[0]), UINT32_MAX, &node_id) != 0) {
-        request_fail(req, 400, "invalid_parameter", "A member is named by its node id, a number");
+        request_fail(req, 400, "invalid_parameter", "The member must be given as a numeric node id");
         return NULL;
     }
     const struct member *member = control_member(backend_control(req->backend), (uint32_t)node_id);
@@ -168,7 +169,8 @@ static void on_leader_said(void *arg, const struct http_response *response)
     else respond_here(req);
 }
 
-/* Only the leader knows log positions; without it the rest is told. False: there is no other one to ask. */
+/* Requests member status from the leader, because only the leader tracks the members' log positions. Returns false if
+ * the caller must use the local view, for example because this node is the leader or no leader is known. */
 static bool ask_leader(const struct request *req, const char *node_id, http_done_fn on_done, void *arg)
 {
     struct replog_status status = backend_status(req->backend);
@@ -192,7 +194,7 @@ void api_members_list(struct request *req)
     if (!ask_leader(req, req->args[0], on_leader_said, req)) respond_here(req);
 }
 
-/* ---- the same for streams: one question to the leader serves all that wait for it ---- */
+/* ---- Member lists for event streams, which share one request to the leader ---- */
 static void stream_own_view(struct api *api)
 {
     const struct backend *backend = api->backend;
@@ -229,18 +231,18 @@ void api_member_get(struct request *req)
     else api_members_list(req);
 }
 
-/* ---- POST /members: the group takes in who is named here, once it is there ---- */
+/* ---- POST /members ---- */
 static void on_added(struct request *req, uint64_t index, int result)
 {
     const struct control *control = backend_control(req->backend);
     const struct member *member = control_member_at(control, req->state);
     (void)index;
     if (result == ERR_EXISTS) {
-        request_fail(req, 409, "member_exists", "That number is another member's, or that address: perun get members lists them");
+        request_fail(req, 409, "member_exists", "Another member already has this node id or address. List the members with `perun get members`");
         return;
     }
     if (result == ERR_FULL) {
-        request_fail(req, 503, "overloaded", "A group has at most %u members", LIMIT_RAFT_NODES_MAX);
+        request_fail(req, 503, "overloaded", "A Raft cluster can have at most %u members", LIMIT_RAFT_NODES_MAX);
         return;
     }
     if (result != 0 || member == NULL) {
@@ -267,7 +269,7 @@ static void add(struct request *req, uint32_t node_id, const char *url, const ch
 {
     OWNED(text_builder) why = { 0 };
     if (req->backend->open_raft_port(req->backend->self, &why) != 0) {
-        request_fail(req, 409, "no_raft_port", "This coordinator cannot be reached by others: %s", text_builder_cstr(&why));
+        request_fail(req, 409, "no_raft_port", "Other coordinators cannot reach this coordinator: %s", text_builder_cstr(&why));
         return;
     }
     struct command *command = request_command(req, COMMAND_MEMBER_PUT);
@@ -306,7 +308,7 @@ void api_member_add(struct request *req)
     free(usual);
 }
 
-/* ---- peer routes: followers read the leader's view, and new coordinators join ---- */
+/* ---- Peer routes, used by followers to read the leader's view and by new coordinators to join ---- */
 void api_internal_members_list(struct request *req)
 {
     respond_members(req);
@@ -368,8 +370,8 @@ void api_member_remove(struct request *req)
         healthy -= strcmp(member_word(&view, req->backend, (uint32_t)node_id), "UNREACHABLE") != 0;
     }
     if (voters == 0 || (healthy < voters / 2 + 1 && !is_forced)) {
-        request_fail(req, 409, "quorum_at_risk", "Without it %u of %u voters would be healthy: start the others%s", healthy, voters,
-                     voters == 0 ? "" : ", or force it");
+        request_fail(req, 409, "quorum_at_risk", "Removing this member would leave %u of %u voters healthy. Start the other coordinators%s", healthy, voters,
+                     voters == 0 ? "" : ", or force the removal");
         return;
     }
     struct command *command = request_command(req, COMMAND_MEMBER_REMOVED);
@@ -388,7 +390,7 @@ static bool poll_leader_is_another(struct request *req, bool is_late)
         request_fail(req, 409, "quorum_at_risk", "No other member took over in time");
         return true;
     }
-    if (req->key.text[0] != '\0') {                          /* only the new leader can keep the answer */
+    if (req->key.text[0] != '\0') { /* Only the new leader can store the response for the idempotency key. */
         request_to_leader(req);
         return true;
     }
@@ -401,7 +403,8 @@ static void on_transferred(void *arg, int status, uint64_t index, int result)
 {
     struct request *req = arg;
     (void)status, (void)index, (void)result;
-    req->is_unconfirmed = false;                             /* who leads now is seen, not said, and it need not be this node */
+    /* The response only reports the observed leader, so this node does not need to confirm its own leadership. */
+    req->is_unconfirmed = false;
     request_wait(req, clock_monotonic_ms() + TRANSFER_MS, poll_leader_is_another);
 }
 
@@ -414,7 +417,8 @@ static void transfer(struct request *req, uint64_t index, int result)
     backend->transfer(backend->self, (uint32_t)node_id, TRANSFER_MS, on_transferred, req);
 }
 
-/* It was begun under the same key by the node `from`: done if another one leads now. */
+/* Handles a retry of a transfer that node `from` started with the same idempotency key. If leadership has since moved
+ * to this node, responds with success and returns true. */
 static bool resume_transfer(struct request *req, const char *from)
 {
     struct replog_status status = backend_status(req->backend);
@@ -434,7 +438,7 @@ void api_leader_transfer(struct request *req)
     const struct json *wanted = json_get(req->body, "node_id");
     if (!api_body_fields(req, "node_id")) return;
     if (wanted != NULL && !json_is(wanted, JSON_NULL) && (!api_is_u64(wanted, &node_id) || node_id == 0 || node_id > UINT32_MAX)) {
-        request_fail(req, 400, "invalid_request", "node_id must be an integer from 1");
+        request_fail(req, 400, "invalid_request", "node_id must be a positive integer");
         return;
     }
     look(req->backend, &view);
@@ -487,7 +491,8 @@ void api_raft(struct request *req)
     json_field_u64(w, "term", status.term);
     json_field_u64(w, "commit_index", status.commit_index);
     json_field_array(w, "nodes");
-    uint32_t count = status.is_caught_up ? control->members_count : status.voters_count;      /* the list of members may be an old one */
+    /* Until this node has caught up, the replicated member list may be outdated, so list the Raft voters instead. */
+    uint32_t count = status.is_caught_up ? control->members_count : status.voters_count;
     for (uint32_t i = 0; i < count; i++) put_raft_node(w, req, &status, status.is_caught_up ? control->members[i].node_id : status.voters[i]);
     json_end_array(w);
     json_end_object(w);

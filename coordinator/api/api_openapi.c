@@ -1,4 +1,4 @@
-/* The description of this API. docs/generate makes it; the assembler copies it into the binary. */
+/* Serves the OpenAPI description, which docs/generate produces and the build embeds in the binary. */
 #include "common/base/embed.h"
 #include "coordinator/api/api_common.h"
 

@@ -1,13 +1,15 @@
-/* The operators of a pipeline: where they stand in its program, which is compiled here as it is shown, and what its worker has counted at them. */
+/* Lists the operators of a pipeline with their source positions and event counts. The positions come from compiling the
+ * program with its secrets masked, so they match the source in the response. The counts come from the worker. */
 #include "common/vpl/secrets.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inject.h"
 
-#define COUNTS_MS 1500u                  /* the program is worth showing without them */
+#define COUNTS_MS 1500u /* After this timeout, the operators are listed without counts. */
 
 struct listing {
     struct json_writer *w;
-    const struct json *counted;          /* the next one of the worker's, which come in the same order; NULL: no more */
+    /* The next entry in the worker's operator list, which is also in program order. NULL at the end. */
+    const struct json *counted;
     uint32_t count;
 };
 
@@ -32,7 +34,8 @@ static void put_operator(struct listing *list, const struct program_stream *stre
     json_end_object(w);
 }
 
-/* What stands before its chain; NULL: nothing that could keep an event back. */
+/* Returns the name of the stage that precedes the stream's operators, or NULL if there is no stage that could drop
+ * events. */
 static const char *head_of(const struct program_stream *stream)
 {
     for (uint32_t i = 0; i < stream->inputs_count; i++) {
@@ -55,8 +58,8 @@ static void put_operators(struct listing *list, const struct program *program)
 }
 
 struct counts {
-    uint32_t version;                    /* of the program that the worker ran when the counts were requested */
-    struct text json;                    /* the worker's response; empty: none */
+    uint32_t version; /* The program version that the worker ran when the counts were requested. */
+    struct text json; /* The worker's response, or empty if there was none. */
 };
 
 static void put_program(struct listing *list, struct text source, const struct vpl_options *options)

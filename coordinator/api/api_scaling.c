@@ -1,4 +1,4 @@
-/* Figures of the whole cluster, and advice on its size. */
+/* Handlers for cluster-wide statistics, the scaling policy and scaling advice. */
 
 #include "common/base/clock.h"
 #include "common/base/connector_params.h"
@@ -29,7 +29,7 @@ void api_summary(struct request *req)
     request_respond_json(req, 200);
 }
 
-/* What each placement counts where it is now: a worker that is lost or gave a pipeline away may have told of it too. */
+/* Uses only the counters from each instance's current worker. Telemetry may still hold rows from previous workers. */
 void api_put_metrics(struct json_writer *w, const struct backend *backend, uint64_t since)
 {
     size_t count;
@@ -55,7 +55,7 @@ void api_pipeline_metrics(struct request *req)
     request_respond_json(req, 200);
 }
 
-/* ---- scaling ---- */
+/* ---- Scaling policy and advice ---- */
 void api_scaling_policy_get(struct request *req)
 {
     struct json_writer *w = request_json(req);
@@ -77,15 +77,15 @@ static const char *policy_problem(const struct command_scaling_policy_set *polic
     char *plain = mem_strndup(url.data == NULL ? "" : url.data, url.length);
     bool is_url = url.length == 0 || url_parse(&parsed, plain, URL_HTTP, NULL) == 0;
     free(plain);
-    if (least > most) return "min_workers is above max_workers";
-    if (most > LIMIT_WORKERS_MAX) return "max_workers is above 1000";
-    if (policy->down_threshold < 0 || policy->up_threshold <= policy->down_threshold) return "up_threshold must be above down_threshold, and both from 0";
+    if (least > most) return "min_workers must not exceed max_workers";
+    if (most > LIMIT_WORKERS_MAX) return "max_workers must not exceed 1000";
+    if (policy->down_threshold < 0 || policy->up_threshold <= policy->down_threshold) return "up_threshold must be greater than down_threshold, and neither may be negative";
     if (cooldown_s > UINT32_MAX) return "cooldown_secs is too large";
-    if (connector_param_is_masked(url)) return "webhook_url has \"***\" for a secret, but is not the stored one: write the secret again";
+    if (connector_param_is_masked(url)) return "webhook_url contains the mask \"***\" but differs from the stored URL. Enter the secret again";
     return is_url ? NULL : "webhook_url must be an http or https URL";
 }
 
-/* A URL as it is shown stands for the one that is stored. */
+/* Returns the stored webhook URL if `url` is its masked form. Otherwise returns `url`. */
 static struct text stored_url(const struct request *req, struct text url)
 {
     const char *stored = backend_control(req->backend)->scaling.webhook_url;
@@ -94,7 +94,7 @@ static struct text stored_url(const struct request *req, struct text url)
     return text_equal(text_builder_view(&shown), url) ? text_of(stored) : url;
 }
 
-/* False: req is answered. */
+/* Parses and validates the policy in the body. On error, responds and returns false. */
 static bool read_policy(struct request *req, struct command_scaling_policy_set *out, struct text *url)
 {
     uint64_t least, most, cooldown;
@@ -106,7 +106,7 @@ static bool read_policy(struct request *req, struct command_scaling_policy_set *
                     (webhook == NULL || json_is(webhook, JSON_NULL) || json_as_text(webhook, url) == 0);
     if (!is_typed) {
         request_fail(req, 400, "invalid_request",
-                      "min_workers, max_workers, up_threshold, down_threshold and cooldown_secs must be numbers, webhook_url a text or null");
+                      "min_workers, max_workers, up_threshold, down_threshold and cooldown_secs must be numbers, and webhook_url must be a string or null");
         return false;
     }
     *url = stored_url(req, *url);
@@ -154,10 +154,10 @@ void api_scaling_get(struct request *req)
     request_respond_json(req, 200);
 }
 
-/* ---- the same, posted by the leader to the URL of the policy ---- */
+/* ---- Scaling webhook ---- */
 static void on_posted(void *arg, const struct http_response *response)
 {
-    (void)response;                                        /* advice is given again after the cooldown */
+    (void)response; /* Errors are ignored, because the advice is posted again after the cooldown. */
     ((struct api *)arg)->webhook_call = NULL;
 }
 

@@ -1,4 +1,4 @@
-/* Who runs what, and moving it by hand. */
+/* Handlers that show where pipelines run, and that migrate, rebalance or release them on request. */
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "coordinator/api/api_common.h"
@@ -11,7 +11,7 @@ void api_topology(struct request *req)
     request_respond_json(req, 200);
 }
 
-/* ---- one pipeline: its placement, and what only the worker that runs it knows: what its operators let by and remember ---- */
+/* ---- Placement, operator metrics and checkpoint of one pipeline ---- */
 void api_put_operators(struct json_writer *w, const struct http_response *response)
 {
     struct json *numbers = NULL;
@@ -25,7 +25,7 @@ void api_put_operators(struct json_writer *w, const struct http_response *respon
     json_free(numbers);
 }
 
-/* `response` NULL: there is no worker to ask. */
+/* `response` holds the worker's metrics. It is NULL if no worker runs the pipeline. */
 static void respond_pipeline(void *arg, const struct http_response *response)
 {
     struct request *req = arg;
@@ -49,13 +49,13 @@ void api_pipeline_get(struct request *req)
     else inject_call(req, worker, instance->pipeline_id, "metrics", TEXT(""), respond_pipeline, req);
 }
 
-/* What only the worker that runs it can answer is answered by that. */
+/* Relays the worker's response to the client. */
 static void on_worker_answer(void *arg, const struct http_response *response)
 {
     struct request *req = arg;
-    if (response->error != 0) request_fail(req, 502, "routing_failed", "Pipeline '%s' cannot be asked: %s", req->args[1], inject_error(response));
-    else if (response->status == 413) request_fail(req, 413, "body_too_large", "Pipeline '%s' remembers more than a checkpoint can have", req->args[1]);
-    else if (response->status != 200) request_fail(req, 502, "routing_failed", "The worker of '%s' answered with status %u", req->args[1], response->status);
+    if (response->error != 0) request_fail(req, 502, "routing_failed", "Cannot reach the worker of pipeline '%s': %s", req->args[1], inject_error(response));
+    else if (response->status == 413) request_fail(req, 413, "body_too_large", "The state of pipeline '%s' is too large for a checkpoint", req->args[1]);
+    else if (response->status != 200) request_fail(req, 502, "routing_failed", "The worker of pipeline '%s' responded with status %u", req->args[1], response->status);
     else request_respond(req, 200, response->body);
 }
 
@@ -64,7 +64,7 @@ static void ask_worker(struct request *req, const char *verb, struct text body)
     const struct instance *instance = api_instance(req);
     if (instance == NULL) return;
     const struct worker *worker = inject_runner(instance);
-    if (worker == NULL) request_fail(req, 502, "routing_failed", "Pipeline '%s' does not run now", req->args[1]);
+    if (worker == NULL) request_fail(req, 502, "routing_failed", "Pipeline '%s' is not running", req->args[1]);
     else inject_call(req, worker, instance->pipeline_id, verb, body, on_worker_answer, req);
 }
 
@@ -73,7 +73,7 @@ void api_pipeline_checkpoint(struct request *req)
     ask_worker(req, "checkpoint", TEXT("{}"));
 }
 
-/* ---- migrations ---- */
+/* ---- Listing migrations ---- */
 static void put_migration(struct json_writer *w, const void *item, const struct request *req)
 {
     (void)req;
@@ -113,7 +113,7 @@ void api_migration_get(struct request *req)
     request_respond_json(req, 200);
 }
 
-/* ---- migrate ---- */
+/* ---- Manual migration and release from quarantine ---- */
 struct manual {
     const char *migration_id;
     const char *pipeline;
@@ -139,15 +139,15 @@ static void fail_moving(struct request *req, const struct instance *instance)
     struct json_writer w = json_writer_of(&extra);
     text_append_cstr(&extra, ",\"migration_id\":");
     json_put_cstr(&w, instance->migration == NULL ? NULL : instance->migration->id);
-    request_fail_extra(req, 409, "move_in_progress", text_builder_cstr(&extra), "Pipeline '%s' is moving already", instance->name);
+    request_fail_extra(req, 409, "move_in_progress", text_builder_cstr(&extra), "Pipeline '%s' is already migrating", instance->name);
 }
 
 static void fail_target(struct request *req, const struct worker *target, enum placement_obstacle obstacle)
 {
     switch (obstacle) {
-    case PLACEMENT_FULL: request_fail(req, 409, "worker_full", "Worker '%s' has no room", target->id); return;
+    case PLACEMENT_FULL: request_fail(req, 409, "worker_full", "Worker '%s' is at capacity", target->id); return;
     case PLACEMENT_DRAINING: request_fail(req, 409, "worker_draining", "Worker '%s' is draining", target->id); return;
-    default: request_fail(req, 409, "worker_not_ready", "Worker '%s' cannot take it: %s", target->id, placement_obstacle_text(obstacle));
+    default: request_fail(req, 409, "worker_not_ready", "Worker '%s' cannot run the pipeline: %s", target->id, placement_obstacle_text(obstacle));
     }
 }
 
@@ -158,7 +158,7 @@ static void on_migrating(struct request *req, uint64_t index, int result)
     if (result == 0) {
         respond_migrate(req, 202, manual, "started");
     } else if (result == ERR_STALE && ++req->attempts < 5) {
-        request_execute(req);                                   /* it moved while this was on its way: look again */
+        request_execute(req); /* The pipeline moved before the command was applied, so plan again. */
     } else {
         request_fail_refused(req, result);
     }
@@ -194,7 +194,7 @@ static void on_released(struct request *req, uint64_t index, int result)
     if (instance != NULL) respond_released(req, instance);
 }
 
-/* Out of quarantine; what is not in it is shown as it is. */
+/* Releases a pipeline from quarantine. If it is not quarantined, responds with its current status. */
 void api_release(struct request *req)
 {
     const struct instance *instance = api_instance(req);
@@ -233,7 +233,7 @@ void api_migrate(struct request *req)
         return;
     }
     if (rc != 0 && rc != ERR_EXISTS) {
-        if (rc == ERR_NOT_FOUND) request_fail(req, 409, "worker_not_ready", "Pipeline '%s' runs nowhere yet", instance->name);
+        if (rc == ERR_NOT_FOUND) request_fail(req, 409, "worker_not_ready", "Pipeline '%s' is not assigned to a worker yet", instance->name);
         else fail_target(req, target, obstacle);
         return;
     }
@@ -249,7 +249,7 @@ void api_migrate(struct request *req)
     request_propose(req, command, on_migrating);
 }
 
-/* ---- rebalance ---- */
+/* ---- Rebalancing ---- */
 static void respond_rebalanced(struct request *req, const struct text_list *ids)
 {
     struct json_writer *w = request_json(req);
@@ -273,7 +273,8 @@ static void on_rebalanced(struct request *req, uint64_t index, int result)
     else request_fail_refused(req, result);
 }
 
-/* Its migrations were all made by one command, at one time. */
+/* Rebuilds the response for a retried request. One command created all of its migrations, so they are found by
+ * timestamp. */
 static void resume_rebalance(struct request *req)
 {
     const struct map *all = &backend_control(req->backend)->migrations;

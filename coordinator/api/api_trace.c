@@ -1,5 +1,6 @@
-/* What becomes of the inputs of a pipeline, as server-sent events. The worker that runs it explains some and counts all; it is asked a few times a
- * second, wherever the pipeline is by then, and stops by itself when nobody asks any more. */
+/* Streams the outcomes of a pipeline's inputs as server-sent events. The worker counts all inputs and explains a sample
+ * of them. The coordinator polls the worker several times per second and follows the pipeline when it migrates. The
+ * worker stops tracing when the polling stops. */
 #include <inttypes.h>
 
 #include "common/base/clock.h"
@@ -8,25 +9,28 @@
 #include "coordinator/api/inject.h"
 #include "coordinator/api/trace_view.h"
 
-#define LOOK_MS 50u                      /* whether it has moved: the next worker explains nothing before it is asked */
+/* Interval for detecting a migration. It is short because the new worker only starts tracing when it is first
+ * polled. */
+#define LOOK_MS 50u
 #define ASK_MS 250u
 #define ANSWER_MS 3000u
-#define QUIET_MS 1000u                   /* so long nothing may be sent; a failover takes less, and is no waiting */
+/* Maximum interval between summaries, and the delay before a "waiting" event. A normal failover is faster than this. */
+#define QUIET_MS 1000u
 #define SECONDS_MAX 86400u
 
 struct trace {
     struct request *req;
     struct trace_view view;
     struct net_timer *timer;
-    struct http_client_request *call;    /* NULL: none is on its way */
-    char *worker;                        /* that answered last; NULL: none has */
-    uint64_t epoch, count;               /* as its last answer said */
+    struct http_client_request *call; /* The worker request in flight, or NULL. */
+    char *worker; /* Id of the worker that responded last, or NULL before the first response. */
+    uint64_t epoch, count; /* Trace cursor from the worker's last response. */
     uint64_t asked_epoch, asked_ms, answered_ms;
-    uint64_t until_ms;                   /* 0: as long as somebody reads */
-    uint64_t streams_stopped;            /* of the API, when it began */
-    bool has_rest;                       /* the worker of `epoch` was asked a last time, */
-    bool has_gap;                        /* in vain */
-    bool is_waiting;                     /* the reader knows that */
+    uint64_t until_ms; /* Monotonic end time, or 0 to run until the client disconnects. */
+    uint64_t streams_stopped; /* The value of api->streams_generation when the trace started. */
+    bool has_rest; /* The final poll of the previous worker was attempted after a migration. */
+    bool has_gap; /* The final poll of the previous worker failed, so inputs may be missing from the trace. */
+    bool is_waiting; /* A "waiting" event was sent, and the worker has not responded since. */
 };
 
 static void trace_free(void *state)
@@ -44,7 +48,7 @@ static void flush(struct trace *trace)
     text_builder_clear(&trace->view.out);
 }
 
-/* `why` NULL: without a word, so that the reader goes to another coordinator. */
+/* Ends the stream. If `why` is NULL, no "end" event is sent, so the client reconnects to another coordinator. */
 static void end(struct trace *trace, const char *why)
 {
     if (why != NULL) {
@@ -106,7 +110,7 @@ static void say_place(struct trace *trace, const struct instance *instance, cons
     trace_view_end(&w);
 }
 
-/* ---- asking ---- */
+/* ---- Polling the worker ---- */
 static void ask(struct trace *trace, const struct instance *instance, const struct worker *worker, const char *more, http_done_fn done)
 {
     OWNED(text_builder) verb = { 0 };
@@ -115,7 +119,7 @@ static void ask(struct trace *trace, const struct instance *instance, const stru
     trace->call = inject_call(trace->req, worker, instance->pipeline_id, text_builder_cstr(&verb), TEXT(""), done, trace);
 }
 
-/* The caller owns the result; NULL: it is no answer. */
+/* Returns the parsed response, which the caller owns, or NULL if the call failed. */
 static struct json *read_answer(struct trace *trace, const struct http_response *response)
 {
     struct json *answer = NULL;
@@ -124,7 +128,7 @@ static struct json *read_answer(struct trace *trace, const struct http_response 
     return response->error == 0 && response->status == 200 && json_parse(&answer, response->body, &why) == 0 ? answer : NULL;
 }
 
-/* What the former worker explained between the last question and the move. */
+/* Receives the inputs that the previous worker traced between the last poll and the migration. */
 static void on_rest(void *arg, const struct http_response *response)
 {
     struct trace *trace = arg;
@@ -135,7 +139,7 @@ static void on_rest(void *arg, const struct http_response *response)
     flush(trace);
 }
 
-/* The new worker is asked once more afterwards: it keeps what it has explained. */
+/* Polls the previous worker one last time. The new worker retains its traced inputs and is polled again afterwards. */
 static void ask_for_rest(struct trace *trace, const struct instance *instance)
 {
     const struct worker *former = control_worker(backend_control(trace->req->backend), trace->worker);
@@ -155,7 +159,8 @@ static void take_answer(struct trace *trace, const struct instance *instance, co
         return;
     }
     if (is_other || trace->is_waiting) say_place(trace, instance, worker, epoch);
-    if (is_other) trace_view_count_from(&trace->view, is_first ? answer : NULL);          /* what came before the reader is not his */
+    /* Do not count inputs that arrived before the client connected. */
+    if (is_other) trace_view_count_from(&trace->view, is_first ? answer : NULL);
     mem_replace(&trace->worker, worker);
     trace->epoch = epoch;
     trace->count = json_u64_or(answer, "count", 0);
@@ -169,8 +174,8 @@ static void on_answer(void *arg, const struct http_response *response)
     struct json *answer = read_answer(trace, response);
     const struct instance *instance = instance_of(trace);
     if (answer != NULL && instance != NULL) take_answer(trace, instance, answer);
-    else if (response->error != 0) say_waiting(trace, "its worker cannot be asked", inject_error(response));
-    else say_waiting(trace, "does not run now", instance == NULL ? NULL : view_reason(instance));
+    else if (response->error != 0) say_waiting(trace, "cannot reach the pipeline's worker", inject_error(response));
+    else say_waiting(trace, "not running", instance == NULL ? NULL : view_reason(instance));
     json_free(answer);
     flush(trace);
 }
@@ -179,7 +184,7 @@ static void look(struct trace *trace, const struct instance *instance, uint64_t 
 {
     const struct worker *worker = inject_runner(instance);
     if (worker == NULL) {
-        say_waiting(trace, "does not run now", view_reason(instance));
+        say_waiting(trace, "not running", view_reason(instance));
     } else if (trace->call == NULL && (now_ms >= trace->asked_ms + ASK_MS || instance->current.epoch != trace->asked_epoch)) {
         trace->asked_ms = now_ms;
         trace->asked_epoch = instance->current.epoch;
@@ -189,7 +194,8 @@ static void look(struct trace *trace, const struct instance *instance, uint64_t 
     flush(trace);
 }
 
-/* Only here the stream ends, and never while a call could come back to it. */
+/* This is the only function that ends the stream. It first cancels a call in flight, whose callback still needs the
+ * trace. */
 static void on_timer(void *arg)
 {
     struct trace *trace = arg;
@@ -204,7 +210,7 @@ static void on_timer(void *arg)
     else end(trace, is_left ? NULL : is_late ? "time" : "gone");
 }
 
-/* False: req is answered. */
+/* Parses the query parameters. On error, responds and returns false. */
 static bool read_query(struct request *req, struct trace_filter *out, uint64_t *seconds)
 {
     struct text fates, payload;
@@ -212,14 +218,14 @@ static bool read_query(struct request *req, struct trace_filter *out, uint64_t *
     if (!api_query_u64(req, "operator", UINT32_MAX, &out->line) || !api_query_u64(req, "rate", UINT32_MAX, &out->rate)) return false;
     if (!api_query_u64(req, "for", SECONDS_MAX, seconds)) return false;
     if (http_request_query(req->received, "fate", &fates) && !fate_parse_list(fates, &out->fates)) {
-        request_fail(req, 400, "invalid_parameter", "fate takes " FATE_LIST);
+        request_fail(req, 400, "invalid_parameter", "fate accepts " FATE_LIST);
         return false;
     }
     if (!http_request_query(req->received, "payload", &payload)) return true;
     bool may_have = out->has_payloads;
     if (!api_query_bool(req, "payload", &out->has_payloads)) return false;
     if (may_have || !out->has_payloads) return true;
-    request_fail(req, 403, "forbidden", "Payloads are for the role operator");
+    request_fail(req, 403, "forbidden", "Viewing payloads requires an operator key");
     return false;
 }
 

@@ -1,5 +1,6 @@
-/* A program before it is deployed: does it compile, what would it do with some messages, and what does the one that runs now? Nothing is stored or
- * published. A viewer learns nothing by it: programs are tried as they are shown, from their beginning, and with the messages that were sent. */
+/* Handlers for /validate and /trial. Validation compiles a program. A trial runs a program on sample messages,
+ * optionally next to the deployed program for comparison. Nothing is stored or published. A trial leaks no data to a
+ * viewer, because programs run with masked secrets, empty state and only the messages in the request. */
 #include <inttypes.h>
 
 #include "common/base/clock.h"
@@ -7,16 +8,16 @@
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inject.h"
 
-#define ASK_MS 100u                      /* between two questions for live inputs */
-#define LAST_ANSWER_MS 200u              /* behind their time */
+#define ASK_MS 100u /* Interval between polls for live inputs. */
+#define LAST_ANSWER_MS 200u /* Extra time for the last response after the sampling period ends. */
 
-/* ---- "against": "group/pipeline" ---- */
+/* ---- Validation and the "against" field ---- */
 struct against {
-    const struct group *group;           /* NULL: none is named */
+    const struct group *group; /* NULL if the request has no "against" field. */
     const struct spec_pipeline *pipeline;
 };
 
-/* False: req is answered. */
+/* Looks up the deployed pipeline that the "against" field names. On error, responds and returns false. */
 static bool read_against(struct request *req, struct against *out)
 {
     struct text path, name, pipeline;
@@ -42,16 +43,17 @@ void api_validate(struct request *req)
     request_respond_json(req, 200);
 }
 
-/* ---- the trial ---- */
+/* ---- Running a trial ---- */
 struct trying {
     struct backend_trial trial;
     struct backend_message messages[LIMIT_TRIAL_EVENTS_MAX];
-    bool is_live;                        /* all below is of this */
-    const char *pipeline_id;             /* whose inputs are taken */
-    uint64_t until_ms, epoch, count;     /* the last two as its worker said last */
-    const char *last_at;                 /* of the input before */
+    bool is_live; /* The messages are sampled from a running pipeline. The fields below apply only in that case. */
+    const char *pipeline_id; /* The pipeline whose inputs are sampled. */
+    /* End of the sampling period, and the trace cursor from the worker's last response. */
+    uint64_t until_ms, epoch, count;
+    const char *last_at; /* Timestamp of the previous input. */
     uint32_t too_long;
-    const char *problem;                 /* why nobody has answered; NULL: somebody has */
+    const char *problem; /* The error to report if the worker never responds. NULL after a successful response. */
 };
 
 static void put_live(struct json_writer *w, const struct trying *t)
@@ -75,7 +77,7 @@ static void run_in_sandbox(struct request *req)
     struct json_writer *w = request_json(req);
     req->backend->trial(req->backend->self, &t->trial, w->out);
     if (t->is_live) {
-        w->out->length--;                /* reopen the object to add a field */
+        w->out->length--; /* Reopen the object to add a field. */
         text_append_cstr(w->out, ",\"live\":");
         put_live(w, t);
         text_append_char(w->out, '}');
@@ -83,8 +85,8 @@ static void run_in_sandbox(struct request *req)
     request_respond_json(req, 200);
 }
 
-/* ---- live inputs: the next ones that the worker shows to a trace ---- */
-/* A message with several events is told once for each. */
+/* ---- Sampling live inputs through the worker's trace endpoint ---- */
+/* Detects duplicates. The trace repeats a message once for each event that the message contains. */
 static bool is_told_again(const struct trying *t, const char *at, struct backend_message message)
 {
     if (t->trial.messages_count == 0 || strcmp(at, t->last_at) != 0) return false;
@@ -120,7 +122,7 @@ static void on_inputs(void *arg, const struct http_response *response)
         t->count = json_u64_or(answer, "count", 0);
         t->problem = NULL;
     } else if (t->problem != NULL) {
-        t->problem = response->error != 0 ? request_copy(req, inject_error(response)) : "its worker does not trace it now";
+        t->problem = response->error != 0 ? request_copy(req, inject_error(response)) : "the worker is not tracing the pipeline";
     }
     json_free(answer);
     request_retry(req, ASK_MS, t->until_ms, poll_live);
@@ -132,7 +134,7 @@ static bool poll_live(struct request *req, bool is_late)
     const struct instance *instance = control_instance(backend_control(req->backend), t->pipeline_id);
     OWNED(text_builder) verb = { 0 };
     if (is_late && t->problem != NULL) {
-        request_fail(req, 502, "routing_failed", "No inputs can be taken: %s. Try again, or send events", t->problem);
+        request_fail(req, 502, "routing_failed", "Cannot sample live inputs: %s. Try again, or provide sample events", t->problem);
         return true;
     }
     if (is_late || t->trial.messages_count == LIMIT_TRIAL_LIVE_EVENTS_MAX) {
@@ -146,22 +148,22 @@ static bool poll_live(struct request *req, bool is_late)
     return true;
 }
 
-/* Of replicas the first one that runs. NULL: req is answered. */
+/* Returns the first running replica of the pipeline. On error, responds and returns NULL. */
 static const struct instance *live_instance(struct request *req, struct against against)
 {
     if (req->role < API_ROLE_OPERATOR) {
-        request_fail(req, 403, "forbidden", "This takes the key of an operator: payloads are data");
+        request_fail(req, 403, "forbidden", "Live events contain payloads and require an operator key");
         return NULL;
     }
     if (against.pipeline == NULL) {
-        request_fail(req, 400, "invalid_request", "Live events are inputs of a pipeline: name it in against, as \"GROUP/PIPELINE\"");
+        request_fail(req, 400, "invalid_request", "Live events are sampled from a running pipeline. Set against to \"GROUP/PIPELINE\"");
         return NULL;
     }
     for (uint32_t replica = 0; replica < against.pipeline->replicas; replica++) {
         const struct instance *instance = inject_instance(against.group, (uint32_t)(against.pipeline - against.group->spec->pipelines.items), replica);
         if (inject_runner(instance) != NULL) return instance;
     }
-    request_fail(req, 502, "routing_failed", "Pipeline '%s' does not run now, so it has no inputs. Send events", against.pipeline->name);
+    request_fail(req, 502, "routing_failed", "Pipeline '%s' is not running, so it has no live inputs. Provide sample events", against.pipeline->name);
     return NULL;
 }
 
@@ -172,13 +174,13 @@ static void take_live(struct request *req, struct against against)
     if (instance == NULL) return;
     t->is_live = true;
     t->pipeline_id = request_copy(req, instance->pipeline_id);
-    t->problem = "its worker has not answered";
+    t->problem = "the pipeline's worker did not respond";
     t->until_ms = clock_monotonic_ms() + LIMIT_TRIAL_LIVE_MS;
     request_wait(req, t->until_ms, poll_live);
 }
 
-/* ---- the request ---- */
-/* False: req is answered. */
+/* ---- POST /trial ---- */
+/* Copies the sample messages from the body. On error, responds with 400 and returns false. */
 static bool read_messages(struct request *req, const struct json *events)
 {
     struct trying *t = req->state;
@@ -189,7 +191,7 @@ static bool read_messages(struct request *req, const struct json *events)
         if (is_good) *message = (struct backend_message){ arena_text(&req->arena, message->topic), arena_text(&req->arena, message->payload) };
     }
     if (!is_good)
-        request_fail(req, 400, "invalid_request", "events must be \"live\", or 1 to %u of {\"topic\":\"..\",\"payload\":\"..\"}", LIMIT_TRIAL_EVENTS_MAX);
+        request_fail(req, 400, "invalid_request", "events must be \"live\" or an array of 1 to %u objects like {\"topic\":\"..\",\"payload\":\"..\"}", LIMIT_TRIAL_EVENTS_MAX);
     return is_good;
 }
 
@@ -200,14 +202,15 @@ void api_trial(struct request *req)
     struct trying *t = request_state(req, sizeof *t);
     if (!api_body_fields(req, "source against events") || !api_body_text(req, "source", &t->trial.source) || !read_against(req, &against)) return;
     if (against.pipeline != NULL) {
-        vpl_append_shown(&shown, text_of(against.pipeline->source));          /* a stream may emit the global that has a password */
+        /* Mask secrets, because a stream could emit a global variable that holds a password. */
+        vpl_append_shown(&shown, text_of(against.pipeline->source));
         t->trial.former = arena_text(&req->arena, text_builder_view(&shown));
     }
     t->trial.messages = t->messages;
     t->trial.source = arena_text(&req->arena, t->trial.source);
     bool is_live = strcmp(json_text_or(req->body, "events", ""), "live") == 0;
     if (!is_live && !read_messages(req, json_get(req->body, "events"))) return;
-    json_free(req->body);                                  /* it may have to wait, and a tree can be ten times its text */
+    json_free(req->body); /* Free the parsed body before waiting. It can be ten times the size of the JSON text. */
     req->body = NULL;
     if (is_live) take_live(req, against);
     else job_start(req, JOB_TRIAL, run_in_sandbox, NULL);

@@ -1,4 +1,4 @@
-/* Workers: list, drain, delete, and the REST way to register and to send heartbeats. */
+/* Handlers that list, drain, undrain and delete workers. */
 #include <stdio.h>
 
 #include "common/base/clock.h"
@@ -6,7 +6,7 @@
 #include "coordinator/api/api_common.h"
 #include "coordinator/sessions/ws_hub.h"
 
-/* ---- reading ---- */
+/* ---- Reading workers ---- */
 static void put_worker(struct json_writer *w, const void *item, const struct request *req)
 {
     view_worker(w, item, req->backend->telemetry);
@@ -43,11 +43,11 @@ void api_worker_get(struct request *req)
     if (worker != NULL) respond_worker(req, worker);
 }
 
-/* ---- drain, undrain, delete ---- */
-struct leave {                           /* a worker on its way out */
+/* ---- Draining, undraining and deleting workers ---- */
+struct leave { /* State of a drain or delete request. */
     const char *id;
     uint64_t wait_ms;
-    uint32_t pipelines;                  /* at the start */
+    uint32_t pipelines; /* Number of pipelines on the worker when the drain started. */
     bool is_delete;
 };
 
@@ -130,7 +130,7 @@ void api_worker_drain(struct request *req)
     if (worker == NULL) return;
     struct leave *leave = leave_begin(req, worker, false);
     leave->wait_ms = wait_ms;
-    if (req->key.subject != NULL) {                  /* asked for before, but not answered */
+    if (req->key.subject != NULL) { /* An earlier request with this idempotency key already started the drain. */
         uint64_t pipelines = 0;
         (void)!text_parse_u64(text_of(req->key.subject), UINT32_MAX, &pipelines);
         leave->pipelines = (uint32_t)pipelines;
@@ -145,7 +145,7 @@ static void on_removed(struct request *req, uint64_t index, int result)
 {
     (void)index;
     if (result == 0) request_respond(req, 200, TEXT("{\"deleted\":true}"));
-    else if (result == ERR_NOT_FOUND) request_fail(req, 404, "worker_not_found", "The worker is not there any more");
+    else if (result == ERR_NOT_FOUND) request_fail(req, 404, "worker_not_found", "The worker no longer exists");
     else request_fail_refused(req, result);
 }
 
@@ -187,7 +187,7 @@ void api_worker_undrain(struct request *req)
     }
     struct command *command = request_command(req, COMMAND_WORKER_UNDRAINED);
     command->worker_undrained.id = command_text(command, text_of(worker->id));
-    command->worker_undrained.why = command_text(command, TEXT("asked for"));
+    command->worker_undrained.why = command_text(command, TEXT("requested through the API"));
     request_claim(req, command, worker->id);
     request_propose(req, command, on_undrained);
 }

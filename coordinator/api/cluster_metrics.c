@@ -1,3 +1,4 @@
+/* Computes the cluster's Prometheus metrics and logs history events. */
 #include "coordinator/api/cluster_metrics.h"
 
 #include <fts.h>
@@ -12,7 +13,7 @@
 
 static const char *const lost_causes[] = { "closed", "pong_timeout", "heartbeat_timeout", "coordinator_gone", "out_of_memory" };
 
-/* ---- shorthand ---- */
+/* ---- Helpers and registration ---- */
 static void gauge(struct api *api, const char *name, const char *help, double value)
 {
     metric_set(metrics_gauge(api->metrics, name, help, ""), value);
@@ -35,12 +36,12 @@ static struct metric *lost_counter(struct api *api, const char *cause)
 
 static struct metric *sessions_counter(struct api *api)
 {
-    return metrics_counter(api->metrics, NAME("sessions_lost_total"), "Broker sessions that were forgotten, and with them events for a pipeline", "");
+    return metrics_counter(api->metrics, NAME("sessions_lost_total"), "Broker sessions that were lost together with their queued events", "");
 }
 
 static struct metric *states_counter(struct api *api)
 {
-    return metrics_counter(api->metrics, NAME("states_lost_total"), "Pipelines that began without what their operators had remembered", "");
+    return metrics_counter(api->metrics, NAME("states_lost_total"), "Times a pipeline started without its previous state", "");
 }
 
 static struct metric *histogram(struct api *api, const char *name, const char *help, enum metric_buckets buckets)
@@ -50,12 +51,12 @@ static struct metric *histogram(struct api *api, const char *name, const char *h
 
 static struct metric *failover_histogram(struct api *api)
 {
-    return histogram(api, NAME("failover_duration_seconds"), "From a loss until nothing waits for the worker any more", METRIC_BUCKETS_B);
+    return histogram(api, NAME("failover_duration_seconds"), "Time from the loss of a worker until its failover is complete", METRIC_BUCKETS_B);
 }
 
 static struct metric *reconcile_histogram(struct api *api)
 {
-    return histogram(api, NAME("health_sweep_duration_seconds"), "One look of the planner at the whole state", METRIC_BUCKETS_A);
+    return histogram(api, NAME("health_sweep_duration_seconds"), "Duration of one planner run", METRIC_BUCKETS_A);
 }
 
 static struct metric *log_histogram(struct api *api, const char *name, const char *help)
@@ -69,7 +70,7 @@ void cluster_metrics_open(struct api *api)
     metric_labels(&labels, "version", version_text());
     metric_labels(&labels, "commit", version_commit());
     metric_labels(&labels, "role", "coordinator");
-    metric_set(metrics_gauge(api->metrics, "perun_build_info", "What this process is", text_builder_cstr(&labels)), 1);
+    metric_set(metrics_gauge(api->metrics, "perun_build_info", "Version, commit and role of this process", text_builder_cstr(&labels)), 1);
     for (size_t i = 0; i < ARRAY_COUNT(lost_causes); i++) (void)lost_counter(api, lost_causes[i]);
     (void)sessions_counter(api);
     (void)states_counter(api);
@@ -83,13 +84,14 @@ void cluster_metrics_open(struct api *api)
         (void)metrics_counter(api->metrics, NAME("proposals_total"), "Commands proposed by this node", proposal_results[i]);
     static const char *const forward_results[] = { "result=\"ok\"", "result=\"no_leader\"", "result=\"unreachable\"", "result=\"timeout\"" };
     for (size_t i = 0; i < ARRAY_COUNT(forward_results); i++)
-        (void)metrics_counter(api->metrics, NAME("forwarded_requests_total"), "Requests sent on to the leader", forward_results[i]);
+        (void)metrics_counter(api->metrics, NAME("forwarded_requests_total"), "Requests forwarded to the leader", forward_results[i]);
 }
 
-/* ---- at each scrape ---- */
-#define TROUBLES_MAX 1000u                   /* named; the counts have all */
+/* ---- Metrics computed at each scrape ---- */
+#define TROUBLES_MAX 1000u /* Limit on perun_cluster_trouble series. The aggregate gauges still count every object. */
 
-/* So that an alert says whose it is. What does not apply is "", which Prometheus takes for no label. */
+/* Exports a series that lets an alert name the affected worker or pipeline. A label that does not apply is empty, which
+ * Prometheus treats as absent. */
 static void trouble(struct api *api, uint32_t *named, const char *kind, const struct worker *worker, const struct instance *instance)
 {
     OWNED(text_builder) labels = { 0 };
@@ -98,7 +100,7 @@ static void trouble(struct api *api, uint32_t *named, const char *kind, const st
     metric_labels(&labels, "worker", worker == NULL ? "" : worker->id);
     metric_labels(&labels, "group", instance == NULL ? "" : instance->group->name);
     metric_labels(&labels, "pipeline", instance == NULL ? "" : instance->name);
-    metric_set(metrics_gauge(api->metrics, NAME("trouble"), "1 for each worker and pipeline in trouble, as long as that lasts", text_builder_cstr(&labels)), 1);
+    metric_set(metrics_gauge(api->metrics, NAME("trouble"), "1 for each worker or pipeline that currently has a problem", text_builder_cstr(&labels)), 1);
 }
 
 static void collect_troubles(struct api *api)
@@ -138,10 +140,10 @@ static void collect_objects(struct api *api)
     for (int i = 0; i <= INSTANCE_QUARANTINED; i++)
         labelled(api, NAME("placements"), "Instances, by status", "status", instance_status_name((enum instance_status)i), counts.placements[i]);
     gauge(api, NAME("workers_flapping"), "Workers that get no new pipelines until they are stable", counts.workers_flapping);
-    gauge(api, NAME("standbys_missing"), "Pipelines that run, remember something and have no standby in sync", counts.standbys_wanted);
+    gauge(api, NAME("standbys_missing"), "Running stateful pipelines without an in-sync standby", counts.standbys_wanted);
     gauge(api, NAME("connectors"), "Connectors", counts.connectors);
-    gauge(api, NAME("ws_connections"), "Identified worker sockets of this coordinator", ws_hub_connections(api->hub));
-    gauge(api, NAME("sessions_held"), "Worker sessions that this coordinator answers for, by WebSocket or REST",
+    gauge(api, NAME("ws_connections"), "Identified worker WebSocket connections on this coordinator", ws_hub_connections(api->hub));
+    gauge(api, NAME("sessions_held"), "WebSocket and REST worker sessions on this coordinator",
           liveness_held(api->backend->liveness(api->backend->self)));
     http_server_measure(api->server, api->metrics);
 }
@@ -153,9 +155,9 @@ static void collect_reports(struct api *api)
     struct { const char *labels; uint64_t value; } rows[] = { { "outcome=\"stale\"", counts.stale }, { "outcome=\"early\"", counts.early },
                                                               { "outcome=\"repeated\"", counts.repeated } };
     for (size_t i = 0; i < ARRAY_COUNT(rows); i++)
-        metric_set(metrics_counter(api->metrics, NAME("reports_total"), "Reports of workers that came too late, too early or again", rows[i].labels),
+        metric_set(metrics_counter(api->metrics, NAME("reports_total"), "Worker reports that were stale, early or duplicated", rows[i].labels),
                    (double)rows[i].value);
-    gauge(api, NAME("reports_held"), "Reports of workers that the state does not show yet", counts.held);
+    gauge(api, NAME("reports_held"), "Worker reports that are not yet reflected in the replicated state", counts.held);
 }
 
 static void collect_members(struct api *api, const struct replog_status *status)
@@ -172,7 +174,7 @@ static void collect_members(struct api *api, const struct replog_status *status)
         else if (!peers[i].is_voter || (status->role == REPLOG_LEADER && lag > 1000)) behind++;
         else healthy++;
         if (status->role == REPLOG_LEADER)
-            labelled(api, NAME("raft_peer_lag_entries"), "Entries that a member has not got yet", "peer", id, (double)lag);
+            labelled(api, NAME("raft_peer_lag_entries"), "Log entries not yet replicated to the member", "peer", id, (double)lag);
     }
     labelled(api, NAME("members"), "Members, by status", "status", "HEALTHY", healthy);
     labelled(api, NAME("members"), "Members, by status", "status", "CATCHING_UP", behind);
@@ -192,21 +194,22 @@ static double role_number(enum replog_role role)
 
 static void collect_raft(struct api *api, const struct replog_status *status)
 {
-    gauge(api, NAME("raft_role"), "0 follower, 1 candidate, 2 leader, 3 spare", role_number(status->role));
+    gauge(api, NAME("raft_role"), "Raft role: 0 follower, 1 candidate, 2 leader, 3 spare", role_number(status->role));
     gauge(api, NAME("raft_term"), "Current term", (double)status->term);
-    gauge(api, NAME("raft_commit_index"), "Committed entries", (double)status->commit_index);
-    gauge(api, NAME("raft_applied_index"), "Applied entries", (double)status->applied_index);
-    gauge(api, NAME("raft_last_log_index"), "Entries in the log", (double)status->last_log_index);
+    gauge(api, NAME("raft_commit_index"), "Index of the last committed log entry", (double)status->commit_index);
+    gauge(api, NAME("raft_applied_index"), "Index of the last applied log entry", (double)status->applied_index);
+    gauge(api, NAME("raft_last_log_index"), "Index of the last log entry", (double)status->last_log_index);
     gauge(api, NAME("raft_snapshot_index"), "Index of the newest snapshot", (double)status->snapshot_index);
-    gauge(api, NAME("raft_is_damaged"), "A file of the log is damaged, and the next snapshot replaces it", status->is_damaged);
-    gauge(api, NAME("raft_has_leader"), "A leader is known", status->leader_id != 0);
-    metric_set(metrics_counter(api->metrics, NAME("raft_leader_changes_total"), "Changes of leadership seen", ""), (double)status->leader_changes);
+    gauge(api, NAME("raft_is_damaged"), "1 if a Raft log file is damaged. The next snapshot replaces the file", status->is_damaged);
+    gauge(api, NAME("raft_has_leader"), "1 if this node has a known leader", status->leader_id != 0);
+    metric_set(metrics_counter(api->metrics, NAME("raft_leader_changes_total"), "Leader changes observed by this node", ""), (double)status->leader_changes);
 }
 
 static void collect_storage(struct api *api)
 {
     double log_bytes = 0, snapshot_bytes = 0;
-    char *folders[] = { (char *)(uintptr_t)api->data_dir, NULL };         /* fts_open does not write to it */
+    /* The cast is safe because fts_open does not modify the path. */
+    char *folders[] = { (char *)(uintptr_t)api->data_dir, NULL };
     FTS *tree = api->data_dir == NULL ? NULL : fts_open(folders, FTS_PHYSICAL | FTS_NOCHDIR, NULL);
     if (tree == NULL) return;
     for (FTSENT *entry = fts_read(tree); entry != NULL; entry = fts_read(tree)) {
@@ -215,9 +218,9 @@ static void collect_storage(struct api *api)
         *(is_snapshot ? &snapshot_bytes : &log_bytes) += (double)entry->fts_statp->st_size;
     }
     (void)fts_close(tree);
-    labelled(api, NAME("storage_bytes"), "Bytes on disk and free there", "kind", "log", log_bytes);
-    labelled(api, NAME("storage_bytes"), "Bytes on disk and free there", "kind", "snapshot", snapshot_bytes);
-    labelled(api, NAME("storage_bytes"), "Bytes on disk and free there", "kind", "free", (double)api_storage_free_bytes(api));
+    labelled(api, NAME("storage_bytes"), "Disk space used by the Raft log and snapshots, and free disk space", "kind", "log", log_bytes);
+    labelled(api, NAME("storage_bytes"), "Disk space used by the Raft log and snapshots, and free disk space", "kind", "snapshot", snapshot_bytes);
+    labelled(api, NAME("storage_bytes"), "Disk space used by the Raft log and snapshots, and free disk space", "kind", "free", (double)api_storage_free_bytes(api));
 }
 
 void cluster_metrics_collect(struct api *api)
@@ -231,7 +234,7 @@ void cluster_metrics_collect(struct api *api)
     collect_storage(api);
 }
 
-/* ---- as things happen ---- */
+/* ---- Metrics updated by events ---- */
 void cluster_metrics_reconciled(struct api *api, double seconds)
 {
     metric_observe(reconcile_histogram(api), seconds);
@@ -239,25 +242,25 @@ void cluster_metrics_reconciled(struct api *api, double seconds)
 
 void cluster_metrics_fsync(struct api *api, double seconds)
 {
-    struct metric *metric = log_histogram(api, NAME("raft_fsync_duration_seconds"), "Entries handed to the disk until they are on it");
+    struct metric *metric = log_histogram(api, NAME("raft_fsync_duration_seconds"), "Time to write and sync log entries to disk");
     if (seconds >= 0) metric_observe(metric, seconds);
 }
 
 void cluster_metrics_commit(struct api *api, double seconds)
 {
-    struct metric *metric = log_histogram(api, NAME("raft_commit_duration_seconds"), "From proposed to applied on the leader");
+    struct metric *metric = log_histogram(api, NAME("raft_commit_duration_seconds"), "Time from proposing a command to applying it on the leader");
     if (seconds >= 0) metric_observe(metric, seconds);
 }
 
 void cluster_metrics_apply(struct api *api, double seconds)
 {
-    struct metric *metric = log_histogram(api, NAME("raft_apply_duration_seconds"), "One command applied to the state");
+    struct metric *metric = log_histogram(api, NAME("raft_apply_duration_seconds"), "Time to apply one command to the replicated state");
     if (seconds >= 0) metric_observe(metric, seconds);
 }
 
 void cluster_metrics_deployed(struct api *api, double seconds, bool is_running)
 {
-    metric_observe(metrics_histogram(api->metrics, NAME("deploy_duration_seconds"), "From the commit of a group until it runs",
+    metric_observe(metrics_histogram(api->metrics, NAME("deploy_duration_seconds"), "Time from committing a pipeline group until its deployment completes",
                                      is_running ? "result=\"success\"" : "result=\"failure\"", METRIC_BUCKETS_B), seconds);
 }
 
@@ -268,8 +271,8 @@ static void count_migration(struct api *api, const struct history_event *event, 
     if (migration == NULL) return;
     metric_labels(&labels, "reason", move_reason_name(migration->reason));
     metric_labels(&labels, "result", is_success ? "success" : "failure");
-    metric_add(metrics_counter(api->metrics, NAME("migrations_total"), "Migrations that ended", text_builder_cstr(&labels)), 1);
-    metric_observe(metrics_histogram(api->metrics, NAME("migration_duration_seconds"), "From the decision to the end of a migration",
+    metric_add(metrics_counter(api->metrics, NAME("migrations_total"), "Finished migrations, by reason and result", text_builder_cstr(&labels)), 1);
+    metric_observe(metrics_histogram(api->metrics, NAME("migration_duration_seconds"), "Time from the start of a migration until it completes or fails",
                                      text_builder_cstr(&labels), METRIC_BUCKETS_B),
                    (double)(event->at_ms - migration->created_at_ms) / 1000);
 }
@@ -318,13 +321,14 @@ static void follow_one(struct api *api, const struct history_event *event)
     default: break;
     }
     if (event->subject_type == SUBJECT_CLUSTER || event->subject_type == SUBJECT_MEMBER || event->subject_type == SUBJECT_SCALING) return;
-    /* One line for each pipeline would push out what an operator looks for after a failover. */
+    /* Per-pipeline events are logged at debug level. Otherwise they would bury the important lines after a failover. */
     bool is_one_of_many = (event->subject_type == SUBJECT_PIPELINE && event->kind != HISTORY_PLACEMENT_QUARANTINED) || event->subject_type == SUBJECT_MIGRATION;
     log_event_at(is_one_of_many ? LOG_DEBUG : LOG_INFO, log_event_of(event->subject_type, event->kind), "kind=%s id=%s why=%s index=%llu",
                  history_kind_name(event->kind), log_quote(event->subject_id), log_quote(event->why), (unsigned long long)event->index);
 }
 
-/* An outage of a broker begins for many pipelines at once: one line for all that were told of together. */
+/* Logs one line for all pipelines that started waiting since history position `at`, because a broker outage affects
+ * many pipelines at once. */
 static void log_waiting(const struct control *control, uint32_t at)
 {
     const struct history_event *first = NULL;

@@ -1,3 +1,4 @@
+/* Compiles a pipeline group, and warns about feedback loops and state resets. */
 #include "coordinator/api/compile.h"
 
 #include "common/base/mem.h"
@@ -6,13 +7,14 @@
 #include "common/vpl/program_key.h"
 #include "coordinator/api/inject.h"
 
-/* ==== circles through the broker ==================================================================================== */
+/* ---- Feedback loops and mismatches between pipelines ---- */
 
-struct field_of_view {        /* the programs looked at: those of the group, then others */
+/* The programs to analyze. The group's own programs come first, followed by those of other groups. */
+struct field_of_view {
     const struct program **programs;
     struct other { const char *group, *pipeline; struct program *program; } *others;
     uint32_t count, own_count;
-    size_t others_bytes;      /* expanded source compiled for other groups */
+    size_t others_bytes; /* Total size of the expanded source compiled for other groups. */
 };
 
 static bool uses_one_of(const struct field_of_view *view, const struct text_list *connectors)
@@ -52,11 +54,11 @@ static void append_pipeline(struct text_builder *out, const struct spec *spec, c
 static void put_warning(struct json_writer *w, const struct spec *spec, const struct field_of_view *view, const struct feedback *found)
 {
     OWNED(text_builder) message = { 0 };
-    text_append_format(&message, "what `%.*s` publishes here comes back to it through ", TEXT_ARGS(found->stream->name));
+    text_append_format(&message, "feedback loop: the output of `%.*s` returns to its input through ", TEXT_ARGS(found->stream->name));
     append_pipeline(&message, spec, view, found->taker_program);
-    /* As if all of them were one program. */
+    /* Use the same code as the compiler does for a loop within one program. */
     struct diag warning = { .severity = DIAG_WARNING, .code = "W040", .line = found->sink->line, .column = found->sink->column,
-                            .message = message.data, .hint = (char[]){ "publish to a topic that none of them takes" } };
+                            .message = message.data, .hint = (char[]){ "publish to a topic that none of these pipelines subscribes to" } };
     json_put_diag(w, &warning, "pipeline", spec->pipelines.items[found->program].name);
 }
 
@@ -84,7 +86,7 @@ static void put_mismatches(struct json_writer *w, const struct spec *spec, const
     for (uint32_t i = 0; i < count; i++) put_mismatch(w, spec, view, &found[i]);
 }
 
-/* A program that feeds itself alone was told so when it was compiled. */
+/* Returns true if the stream also loops within its own program. The compiler has already reported such loops. */
 static bool is_told(const struct program *program, const struct feedback *found)
 {
     struct feedback alone[LIMIT_VPL_DIAGNOSTICS_MAX];
@@ -94,8 +96,9 @@ static bool is_told(const struct program *program, const struct feedback *found)
     return false;
 }
 
-/* Puts a warning for each stream of the group's programs whose outputs come back to it by way of another pipeline. `programs` are those of `spec`,
- * in order. Of other groups it looks at the pipelines that use the same connectors of the cluster, at most LIMIT_FEEDBACK_PROGRAMS_MAX. */
+/* Writes a warning for each stream whose output returns to it through another pipeline. `programs` are the compiled
+ * pipelines of `spec`, in order. The analysis includes up to LIMIT_FEEDBACK_PROGRAMS_MAX pipelines of other groups that
+ * use the same cluster connectors. */
 static void put_feedback(struct json_writer *w, const struct control *control, const struct spec *spec,
                          const struct program *const *programs, const struct vpl_options *options)
 {
@@ -116,7 +119,7 @@ static void put_feedback(struct json_writer *w, const struct control *control, c
     free((void *)view.programs);
 }
 
-/* ==== what an update forgets ======================================================================================== */
+/* ---- State lost by an update ---- */
 
 static bool has_state(const struct group *group, uint32_t pipeline)
 {
@@ -142,7 +145,7 @@ static bool keeps_inputs(const struct program_connector *connector)
     return true;
 }
 
-/* Empty: it has none. */
+/* Returns the parameter's value, or an empty string if it is not set. */
 static struct text param_of(const struct program_connector *connector, struct text name)
 {
     for (uint32_t i = 0; i < connector->params_count; i++)
@@ -150,7 +153,7 @@ static struct text param_of(const struct program_connector *connector, struct te
     return TEXT("");
 }
 
-/* `a` has all that `b` says of its connection. */
+/* Returns true if `a` has the same type as `b` and all of b's connection parameters. */
 static bool includes_connection(const struct program_connector *a, const struct program_connector *b)
 {
     static const char *const of_topics[] = { PROGRAM_PARAMS_OF_TOPICS };
@@ -162,7 +165,8 @@ static bool includes_connection(const struct program_connector *a, const struct 
     return text_equal(a->kind, b->kind);
 }
 
-/* Filters that meet have connections of their own. */
+/* Returns true if all subscriptions share one broker connection. Overlapping topic filters need separate
+ * connections. */
 static bool is_one_connection(const struct program *program, const struct program_subscription *all, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++) {
@@ -174,9 +178,9 @@ static bool is_one_connection(const struct program *program, const struct progra
     return count > 0;
 }
 
-struct session {                       /* at the broker, by which all inputs of a program come */
-    const struct program_connector *connector;       /* NULL: it has several, or none */
-    bool has_one_order;                /* a marker has a place among them */
+struct session { /* The broker session that delivers all inputs of a program. */
+    const struct program_connector *connector; /* NULL unless the program has exactly one session. */
+    bool has_one_order; /* The inputs form one ordered sequence, so a rescale barrier has a defined position in it. */
 };
 
 static struct session session_of(const struct program *program)
@@ -193,8 +197,9 @@ static struct session session_of(const struct program *program)
     return session;
 }
 
-/* As far as the programs show it; the workers decide (worker/host/cut.c). Sessions that the update gives up are, as a rule, still being worked off
- * when the marker comes. */
+/* Predicts from the programs whether the pipeline can stop at a rescale barrier. The workers make the actual decision.
+ * The broker session must stay the same, because a retired session is usually still draining when the barrier
+ * arrives. */
 static bool can_stop_at_marker(const struct program *old, const struct program *program)
 {
     struct session before = session_of(old), next = session_of(program);
@@ -202,7 +207,7 @@ static bool can_stop_at_marker(const struct program *old, const struct program *
     return text_equal(param_of(before.connector, TEXT("client_id")), param_of(next.connector, TEXT("client_id")));
 }
 
-/* With another number of replicas, what is remembered by the partition key goes along with its values. */
+/* Returns true if state that is keyed by the partition key can be redistributed over the new number of replicas. */
 static bool is_shared_anew(const struct group *group, const struct spec_pipeline *before, const struct spec_pipeline *next)
 {
     const struct instance *first = inject_instance(group, (uint32_t)(before - group->spec->pipelines.items), 0);
@@ -212,12 +217,12 @@ static bool is_shared_anew(const struct group *group, const struct spec_pipeline
 static void put_loss(struct json_writer *w, const struct program_stream *stream, const char *pipeline)
 {
     OWNED(text_builder) message = { 0 };
-    text_append_format(&message, "`%.*s` begins anew: it remembers nothing of before", TEXT_ARGS(stream->name));
+    text_append_format(&message, "the state of `%.*s` is reset by this update", TEXT_ARGS(stream->name));
     json_put_diag(w, &(struct diag){ .severity = DIAG_WARNING, .line = stream->line, .column = stream->column, .message = message.data }, "pipeline", pipeline);
 }
 
-/* A warning for each stream of `program`, the new one of pipeline `at` of `spec`, that remembers something now and begins anew. True: there is one, or
- * such a stream goes. */
+/* Writes a warning for each stream whose state the update resets. `program` is the new program of pipeline `at` in
+ * `spec`. Returns true if any state is lost, including the state of removed streams. */
 static bool put_forgotten(struct json_writer *w, const struct control *control, const struct spec *spec, uint32_t at, const struct program *program,
                           const struct vpl_options *options)
 {
@@ -241,9 +246,8 @@ static bool put_forgotten(struct json_writer *w, const struct control *control, 
     return forgets;
 }
 
-/* ==== the programs of a group ======================================================================================= */
 
-/* ---- connectors of the cluster, as the compiler wants them ---- */
+/* ---- Compiler options ---- */
 struct vpl_options compile_options(const struct control *control, struct arena *arena)
 {
     struct vpl_connector *connectors = arena_alloc(arena, (control->connectors.count + 1) * sizeof *connectors);
@@ -259,13 +263,13 @@ struct vpl_options compile_options(const struct control *control, struct arena *
     return (struct vpl_options){ .mode = VPL_DEPLOY, .connectors = connectors, .connectors_count = count };
 }
 
-/* ---- diagnostics ---- */
+/* ---- Diagnostics ---- */
 static void put_diags(struct json_writer *w, const struct diag_list *list, const char *pipeline)
 {
     for (uint32_t i = 0; i < list->count; i++) json_put_diag(w, &list->items[i], "pipeline", pipeline);
 }
 
-/* A dead letter that comes back as an input would go round for ever. */
+/* Returns true if the program subscribes to the dead letter topic, which would make dead letters loop forever. */
 static bool feeds_itself(const struct program *program, const struct spec *spec)
 {
     if (spec->dead_letter_connector == NULL || spec->dead_letter_topic == NULL) return false;
@@ -281,14 +285,14 @@ static bool feeds_itself(const struct program *program, const struct spec *spec)
     return false;
 }
 
-/* ---- a group ---- */
-/* A program without a stream would run and never do anything: whoever deploys it has forgotten something. */
+/* ---- Compiling a group ---- */
+/* Like vpl_compile, but rejects a program without streams. Such a program would run without doing anything. */
 static int compile_program(struct program **out, struct text source, const struct vpl_options *options, struct diag_list *list)
 {
     struct program *program = NULL;
     int rc = vpl_compile(&program, source, options, list);
     if (rc == 0 && program->streams_count == 0) {
-        diag_add(list, DIAG_ERROR, "E100", 1, 1, "write one, such as `stream A = B.from(mq, topic: \"t\")`", "%s", "the program has no stream");
+        diag_add(list, DIAG_ERROR, "E100", 1, 1, "add a stream, such as `stream A = B.from(mq, topic: \"t\")`", "%s", "the program has no stream");
         program_free(program);
         rc = ERR_INVALID;
     }
@@ -317,7 +321,7 @@ static const char *first_error(const struct diag_list *list)
 {
     for (uint32_t i = 0; i < list->count; i++)
         if (list->items[i].severity == DIAG_ERROR) return list->items[i].message;
-    return "it is too long";
+    return "the program is too long";
 }
 
 static int compile_pipeline(struct compiled *out, const struct control *control, uint32_t at, const struct spec *spec, const struct vpl_options *options,
@@ -352,7 +356,8 @@ static int compile_pipeline(struct compiled *out, const struct control *control,
 static int check_dead_letter(const struct control *control, const struct spec *spec, struct compile_failure *why)
 {
     if (spec->dead_letter_connector == NULL) return 0;
-    if (control_connector(control, spec->dead_letter_connector) != NULL) return 0;      /* every type can be written to */
+    /* Every connector type can be a sink. */
+    if (control_connector(control, spec->dead_letter_connector) != NULL) return 0;
     return fail_spec(why, "The dead letter connector '%s' does not exist", spec->dead_letter_connector);
 }
 

@@ -1,32 +1,33 @@
-/* Programs of a group, compiled before anything is stored: which connectors they use, and what is wrong with them. Pure.
- * The cost depends on user input, so compile only in a job (job.h). */
+/* Compiles the programs of a pipeline group before it is stored, to find their diagnostics and the connectors they use.
+ * These functions do no I/O. Their cost depends on user input, so compile only in a job (job.h). */
 #pragma once
 
 #include "common/vpl/program.h"
 #include "coordinator/control/plan.h"
 
-struct compiled {                      /* owned: compiled_free */
+struct compiled { /* Free with compiled_free. */
     struct arena arena;
-    struct plan_use *uses;             /* one per pipeline */
-    bool *forgets;                     /* one per pipeline: something that it remembers now is lost by this update */
+    struct plan_use *uses; /* The connectors that each pipeline uses. */
+    bool *forgets; /* For each pipeline, true if this update discards some of its state. */
     uint32_t pipelines_count;
-    char *diagnostics;                 /* warnings and notes: text of a JSON array; NULL for none */
+    char *diagnostics; /* Warnings and notes as a JSON array, or NULL. */
 };
 
-struct compile_failure {               /* owned: compile_failure_free */
-    bool is_spec;                      /* 422 invalid_spec with message; else invalid_vpl with pipeline and diagnostics */
+struct compile_failure { /* Free with compile_failure_free. */
+    /* True if the spec is invalid, in which case only `message` is set. False if a program does not compile. */
+    bool is_spec;
     char *pipeline;
     struct text_builder message;
-    struct text_builder diagnostics;   /* JSON array */
+    struct text_builder diagnostics; /* A JSON array. */
 };
 
-/* ERR_INVALID: *why tells. */
+/* Compiles every pipeline of the spec. Returns 0, or ERR_INVALID with details in *why. */
 MUST_CHECK int compile_group(struct compiled *out, const struct control *control, const struct spec *spec,
                              struct compile_failure *why);
 void compiled_free(struct compiled *compiled);
 void compile_failure_free(struct compile_failure *why);
 
-/* As programs of the cluster are compiled: with its connectors. Borrows from both. */
+/* Returns compiler options that declare the cluster's connectors. The result points into `control` and `arena`. */
 struct vpl_options compile_options(const struct control *control, struct arena *arena);
-/* {"valid":..,"diagnostics":[..]} of one program, with the cluster's connectors. */
+/* Compiles one program against the cluster's connectors and appends {"valid":..,"diagnostics":[..]} to `out`. */
 void compile_validate(struct text_builder *out, const struct control *control, struct text source);

@@ -1,5 +1,5 @@
-/* A coordinator whose disk is nearly full refuses writes of clients, and lets another one lead. Apart from api.c, which calls all handlers: metrics
- * and health ask this, too. */
+/* Handles a nearly full disk by rejecting client writes and transferring leadership. This file is separate from api.c
+ * to avoid a dependency cycle, because api.c calls the handlers and the metrics handler calls this code. */
 #include <inttypes.h>
 #include <sys/statvfs.h>
 
@@ -16,7 +16,8 @@ uint64_t api_storage_free_bytes(const struct api *api)
     return (uint64_t)disk.f_bavail * disk.f_frsize;
 }
 
-/* A leader that takes no writes is none. Who has led before us comes last: its disk may be full, too. */
+/* Transfers leadership, because this node cannot accept writes. The previous leader is the last choice, since its disk
+ * may be full too. */
 static void hand_over(struct api *api)
 {
     const struct backend *backend = api->backend;

@@ -1,10 +1,11 @@
+/* Routes injected events and calls the HTTP API of workers. */
 #include "coordinator/api/inject.h"
 
 #include "common/base/mem.h"
 #include "common/base/partition.h"
 #include "coordinator/api/api.h"
 
-#define LOOK_MS_MAX 3000u                /* who only looks does not wait longer for a worker that is silent */
+#define LOOK_MS_MAX 3000u /* Maximum time that a GET waits for an unresponsive worker. */
 
 uint32_t inject_pipeline(const struct group *group, struct text event_type)
 {
@@ -54,11 +55,11 @@ struct called {
     void *arg;
 };
 
-/* Whoever brings in a worker names its address. What answers there is passed on only if it is that worker, which says so in each answer: nobody
- * reads other servers through a coordinator. */
+/* Passes the response on only if its x-perun-node header names the expected worker. A worker can register any address,
+ * so without this check a coordinator could be used to read from other servers (SSRF). */
 static void on_answer(void *arg, const struct http_response *response)
 {
-    static const struct http_response other = { .error = ERR_PROTOCOL, .refusal = "what answers at the worker's address is not that worker" };
+    static const struct http_response other = { .error = ERR_PROTOCOL, .refusal = "a different server responded at the worker's address" };
     struct called *called = arg;
     const char *node = http_response_header(response, "x-perun-node");
     bool is_worker = node != NULL && strcmp(node, called->worker_id) == 0;
@@ -79,7 +80,8 @@ static struct http_client_request *call_worker(struct request *req, const struct
     struct text address = text_of(worker->address);
     while (address.length > 0 && address.data[address.length - 1] == '/') address.length--;
     text_append_format(&url, "%.*s/api/v1/pipelines/%s/%s", TEXT_ARGS(address), pipeline_id, verb);
-    struct called *called = mem_zalloc(sizeof *called);          /* not of req: a trace calls for hours */
+    /* Not allocated in the request's arena, because a trace can keep polling for hours. */
+    struct called *called = mem_zalloc(sizeof *called);
     *called = (struct called){ .worker_id = mem_strdup(worker->id), .done = done, .arg = arg };
     struct seal_keys keys = { 0 };
     if (text_of(worker->api_key).length > 0) seal_keys_add(&keys, text_of(worker->api_key), worker->id);

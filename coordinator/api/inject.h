@@ -1,22 +1,26 @@
-/* Which pipeline, and which of its replicas, an injected event goes to, and calls to the HTTP port of the worker that runs it. */
+/* Routes injected events to a pipeline replica, and calls the HTTP API of the worker that runs it. All functions run on
+ * the event loop. Returned instances and workers are borrowed from the replicated state. */
 #pragma once
 
 #include "common/json/value.h"
 #include "common/net/http_client.h"
 #include "coordinator/api/request.h"
 
-/* Pipeline of the first route that takes this type, else the first pipeline: index in group->spec->pipelines. */
+/* Returns the target of the first route that matches the event type, as an index into group->spec->pipelines. Returns 0
+ * if no route matches. */
 uint32_t inject_pipeline(const struct group *group, struct text event_type);
-/* Replica by the value of partition_key in `fields` (the same on every coordinator), else by `turn`. */
+/* Chooses a replica by the partition key's value in `fields`, with the same result on every coordinator. Without such a
+ * value, the counter `round_robin` selects the replica. */
 uint32_t inject_replica(const struct spec_pipeline *pipeline, const struct json *fields, uint64_t turn);
-/* The instance, and the worker that runs it now; NULL: nobody does. */
+/* Returns the instance of a replica, or NULL if there is none. */
 const struct instance *inject_instance(const struct group *group, uint32_t pipeline, uint32_t replica);
+/* Returns the worker that runs the instance, or NULL if no reachable worker does. `instance` may be NULL. */
 const struct worker *inject_runner(const struct instance *instance);
-/* Of an answer with an error, in words. */
+/* Returns the error message for a failed call. */
 const char *inject_error(const struct http_response *response);
-/* POST, or without a body GET, {address}/api/v1/pipelines/{pipeline_id}/{verb} with the worker's own key. An answer of anybody
- * else is an error with a `refusal`. */
+/* Calls {address}/api/v1/pipelines/{pipeline_id}/{verb} with the worker's API key. The method is POST, or GET if the
+ * body is empty. If a server other than that worker responds, `done` receives ERR_PROTOCOL. */
 struct http_client_request *inject_call(struct request *req, const struct worker *worker, const char *pipeline_id, const char *verb, struct text body,
                                         http_done_fn done, void *arg);
-/* A GET that is given up after `timeout_ms`. */
+/* Sends a GET to the worker of a running instance. `done` receives req as its argument. */
 struct http_client_request *inject_look(struct request *req, const struct instance *instance, const char *verb, uint32_t timeout_ms, http_done_fn done);

@@ -1,19 +1,21 @@
+/* Schedules compilations and trials in forked children. */
 #include "coordinator/api/job.h"
 
 #include "common/base/clock.h"
 #include "coordinator/api/api.h"
 
-#define COMMIT_RESERVE_MS 500u           /* of the request's deadline, for committing a deployment */
+#define COMMIT_RESERVE_MS 500u /* Time reserved before the request deadline for committing a deployment. */
 #define SHARED_POLL_MS 50u
-#define FORK_PAUSE_FACTOR 20u            /* fork blocks the loop: viewers may use 5 % of its time for that */
+/* fork() blocks the event loop. This factor limits forks for viewers to 5% of the loop's time. */
+#define FORK_PAUSE_FACTOR 20u
 
-struct job {                             /* in the arena of its request */
+struct job { /* Allocated in the request's arena. */
     enum job_kind kind;
     job_run_fn run;
     job_done_fn done;
     bool is_viewer;
     struct backend_job sandbox;
-    uint64_t started_ms, forked_ms;      /* monotonic */
+    uint64_t started_ms, forked_ms; /* Monotonic times. */
 };
 
 static bool uses_shared_slot(const struct job *job)
@@ -40,7 +42,7 @@ static void fail_stopped(struct request *req)
     const struct job *job = req->job;
     if (job->kind == JOB_TRIAL)
         request_fail(req, 422, "invalid_events",
-                     "The trial was stopped: it took %u s, or more memory than it may. Try fewer events",
+                     "The trial was stopped because it exceeded %u s or its memory limit. Try fewer events",
                      job->sandbox.cpu_s);
     else if (!job->is_viewer && clock_monotonic_ms() >= job->started_ms + job->sandbox.timeout_ms)
         fail_late(req);

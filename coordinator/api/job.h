@@ -9,13 +9,13 @@ enum job_kind { JOB_COMPILE, JOB_TRIAL };
 
 struct job_slots {
     bool is_compiling;
-    const struct job *shared;          /* the job in the second slot, or NULL */
-    uint64_t viewer_start_ms;          /* monotonic: the earliest start of a viewer's next job */
+    const struct job *shared; /* The job in the shared slot, or NULL. */
+    uint64_t viewer_start_ms; /* Earliest monotonic time at which the next viewer job may start. */
 };
 
 /* Runs in the sandbox and must respond before it returns. Only the status and the body leave the sandbox. */
 typedef void (*job_run_fn)(struct request *req);
-/* Runs on the loop and borrows the body. */
+/* Receives the job's response on the event loop. The body is valid only during the call. */
 typedef void (*job_done_fn)(struct request *req, struct text body);
 
 /* A response with status 200 goes to `done`, unless that is NULL. Every other response goes to the client, as does the

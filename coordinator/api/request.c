@@ -1,3 +1,4 @@
+/* Responses, waiting, forwarding to the leader and idempotency keys for API requests. */
 #include "coordinator/api/request.h"
 
 #include <inttypes.h>
@@ -11,20 +12,21 @@
 #include "coordinator/api/api_common.h"
 #include "coordinator/control/idempotency.h"
 
-/* Parts of the deadline. */
-#define PROPOSE_RESERVE_MS 200u          /* for saying "unknown" in time */
-#define JOIN_RESERVE_MS 100u             /* the same, for a request that has waited for another one with its key */
-#define RELAY_RESERVE_MS 300u            /* for waiting until the write is applied here */
+#define PROPOSE_RESERVE_MS 200u /* Time reserved before the deadline for reporting that a proposal timed out. */
+/* Time reserved before the deadline when waiting for a request with the same idempotency key. */
+#define JOIN_RESERVE_MS 100u
+#define RELAY_RESERVE_MS 300u /* Time reserved before the deadline for applying a forwarded write on this node. */
 
-#define PACKED_BYTES_MIN 1024u           /* shorter answers fit into a packet anyway */
-#define GZIP_WINDOW (15 + 16)            /* 32 KiB, and the header of gzip */
+#define PACKED_BYTES_MIN 1024u /* Shorter responses fit in one packet without compression. */
+#define GZIP_WINDOW (15 + 16) /* zlib windowBits for a 32 KiB window and a gzip header. */
 
-#define READERS_SHARE 3u                 /* they have the loop for one part of so many */
-#define READ_COUNTED_US_MAX 300000u      /* more was not the work of a request: the machine stood still */
+#define READERS_SHARE 3u /* Each class of readers may use 1/READERS_SHARE of the event loop's time. */
+/* Maximum time charged for one read. A longer duration means that the machine stalled. */
+#define READ_COUNTED_US_MAX 300000u
 
 #define FORWARDED_DEADLINE_MS_MIN 100u
 #define REFUSED_RETRY_MS 20u
-#define CALL_GRACE_MS 1000u              /* beyond the time-out of the call itself */
+#define CALL_GRACE_MS 1000u /* Extra wait beyond the HTTP client's own timeout when forwarding. */
 
 static void count_result(const struct request *req, const char *metric, const char *help, const char *result)
 {
@@ -38,8 +40,9 @@ static bool is_read(const struct request *req)
     return req->method == HTTP_GET || req->method == HTTP_HEAD;
 }
 
-/* ---- arrival ---- */
-/* A peer says that it has checked the client's rate, and how long the answer may take. */
+/* ---- Accepting a request ---- */
+/* Recognizes a request that another coordinator forwarded, and adopts its deadline. That coordinator has already
+ * applied the rate limit. */
 static void take_peer_headers(struct request *req)
 {
     struct text value;
@@ -115,10 +118,10 @@ void request_free(struct request *req)
     text_builder_free(&req->answer);
     arena_free(&req->arena);
     free(req);
-    if (may_be_joined) backend->wake(backend->self);               /* those who joined it look again */
+    if (may_be_joined) backend->wake(backend->self); /* Wake requests that wait on the same idempotency key. */
 }
 
-/* ---- headers of the answer ---- */
+/* ---- Response headers ---- */
 static bool has_header(const struct request *req, const char *name)
 {
     for (size_t i = 0; i < req->headers.count; i++)
@@ -138,7 +141,7 @@ void request_location(struct request *req, const char *collection, const char *i
     request_header(req, "location", text_builder_cstr(&location));
 }
 
-/* An answer that was relayed brings the leader's. */
+/* Adds a numeric header unless it is already set, so that a relayed response keeps the leader's value. */
 static void header_number(struct request *req, const char *name, uint64_t value)
 {
     char text[24];
@@ -157,8 +160,9 @@ void request_add_common_headers(struct request *req)
     request_header(req, "vary", "accept-encoding");
 }
 
-/* ---- the answer leaves ---- */
-/* Exactly `gzip` in the list, as every browser sends it; with a weight or without the word the plain file is right too. */
+/* ---- Sending the response ---- */
+/* Matches only a plain `gzip` entry, as browsers send it. An entry with a q-value gets an uncompressed response, which
+ * is also valid. */
 bool request_takes_gzip(const struct request *req)
 {
     struct text list = { 0 }, coding;
@@ -170,7 +174,8 @@ bool request_takes_gzip(const struct request *req)
     return false;
 }
 
-/* Lists of thousands of pipelines are a tenth as long then. The fastest level: others wait for this thread. */
+/* Compresses the body, which shrinks long pipeline lists about tenfold. Uses the fastest level because it blocks the
+ * event loop. */
 static bool pack(struct text body, struct bytes_buffer *out)
 {
     z_stream stream = { .next_in = (Bytef *)(uintptr_t)body.data, .avail_in = (uInt)body.length };
@@ -213,7 +218,7 @@ static void hold(struct request *req, unsigned status, const char *content_type,
 {
     req->held = (struct request_answer){ .status = status, .content_type = request_copy(req, content_type),
                                          .body = arena_text(&req->arena, body), .headers = req->headers };
-    req->headers.count = 0;                                /* another answer may be given after all */
+    req->headers.count = 0; /* An error response may still replace the deferred response. */
 }
 
 static void send_held(struct request *req)
@@ -232,7 +237,8 @@ void request_respond_as(struct request *req, unsigned status, const char *conten
         bytes_buffer_append(req->copied_answer, body.data, body.length);
         return;
     }
-    bool is_final = status < 500 && status != 421 && status != 429;      /* the others decide nothing, they invite to try again */
+    /* The statuses 5xx, 421 and 429 ask the client to retry, so they are neither stored nor confirmed. */
+    bool is_final = status < 500 && status != 421 && status != 429;
     bool is_kept = is_final && req->key.is_executing && !req->key.is_answered;
     if (!is_kept && !(is_final && req->is_unconfirmed)) {
         send_answer(req, status, content_type, body);
@@ -243,7 +249,8 @@ void request_respond_as(struct request *req, unsigned status, const char *conten
     else confirm_held(req);
 }
 
-/* Without a leader the replicated state stands still, whatever happens to the workers: each read of it says since when. */
+/* Returns the time for the "stale_since" field, or 0 to omit it. Without a leader the replicated state is not updated,
+ * so reads report when the leader was lost. */
 static uint64_t stale_since_ms(const struct request *req, unsigned status)
 {
     if (!is_read(req) || status != 200 || req->handler == NULL || (req->handler->flags & ROUTE_LOCAL) != 0) return 0;
@@ -259,7 +266,8 @@ void request_respond(struct request *req, unsigned status, struct text json)
         json_begin_object(&w);
         json_field_time(&w, "stale_since", since_ms);
         text_append_char(&marked, ',');
-        text_append(&marked, text_slice(json.data + 1, json.length - 1));      /* no answer is an empty object */
+        /* The comma is valid because no response is an empty object. */
+        text_append(&marked, text_slice(json.data + 1, json.length - 1));
     }
     request_respond_as(req, status, API_JSON, since_ms == 0 ? json : text_builder_view(&marked));
 }
@@ -306,14 +314,14 @@ void request_fail_extra(struct request *req, unsigned status, const char *code, 
 void request_fail_refused(struct request *req, int result)
 {
     if (result == ERR_FULL) {
-        request_fail(req, 503, "overloaded", "The cluster holds as many of these as it may");
+        request_fail(req, 503, "overloaded", "The cluster has reached its limit for objects of this type");
         return;
     }
     log_event(EVENT_INTERNAL_ERROR, "path=%s refused=%s request_id=%s", log_quote(req->path), err_name(result), req->request_id);
     request_fail(req, 500, "internal", "Internal error; the request id is %s", req->request_id);
 }
 
-/* ---- waiting ---- */
+/* ---- Waiting ---- */
 static void poll_late(void *arg)
 {
     struct request *req = arg;
@@ -354,7 +362,7 @@ static void poll_again(void *arg)
     struct net_timer *timer = req->timer;
     req->poll = NULL;
     req->timer = NULL;
-    if (poll(req, false)) {                        /* req may be dead, or wait for something else with a timer of its own */
+    if (poll(req, false)) { /* req may now be freed, or may be waiting again with a new timer. */
         net_timer_stop(&timer);
         return;
     }
@@ -367,7 +375,8 @@ static void each_waiting(struct api *api, void (*visit)(void *req))
 {
     struct list due;
     list_init(&due);
-    while (!list_is_empty(&api->waiting)) {       /* those that go on waiting come back to api->waiting */
+    /* Use a separate list, because requests that keep waiting are added to api->waiting again. */
+    while (!list_is_empty(&api->waiting)) {
         struct list *node = api->waiting.next;
         list_remove(node);
         list_append(&due, node);
@@ -395,7 +404,7 @@ uint64_t request_left_ms(const struct request *req)
     return now >= req->deadline_ms ? 0 : req->deadline_ms - now;
 }
 
-/* ---- to the leader ---- */
+/* ---- Finding the leader ---- */
 static uint64_t leader_deadline_ms(const struct request *req)
 {
     return req->started_us / 1000 + LIMIT_LEADER_WAIT_MS;
@@ -403,7 +412,7 @@ static uint64_t leader_deadline_ms(const struct request *req)
 
 static void count_forward(const struct request *req, const char *result)
 {
-    count_result(req, "perun_cluster_forwarded_requests_total", "Requests sent on to the leader", result);
+    count_result(req, "perun_cluster_forwarded_requests_total", "Requests forwarded to the leader", result);
 }
 
 static void send_on(struct request *req, const struct replog_status *status, const char *address);
@@ -424,11 +433,11 @@ static bool poll_leader(struct request *req, bool is_late)
     if (!is_late) return false;
     count_forward(req, "no_leader");
     if (address == NULL) request_fail(req, 421, "not_leader", "Not the leader coordinator: no leader elected yet");
-    else request_fail(req, 421, "not_leader", "Not the leader coordinator: node %u leads, but does not answer here at %s", status.leader_id, address);
+    else request_fail(req, 421, "not_leader", "Not the leader coordinator: the leader is node %u, but it does not respond at %s", status.leader_id, address);
     return true;
 }
 
-/* What was done here for an answer is void: another leader will do it, or the handler starts over. */
+/* Discards the state of the current attempt before the handler runs again, on this node or on another leader. */
 static void forget_attempt(struct request *req)
 {
     req->headers.count = 0;
@@ -436,12 +445,13 @@ static void forget_attempt(struct request *req)
     req->key.subject = NULL;
 }
 
-/* False: req is answered, the node that sent it here looks for the leader itself. */
+/* Resets the request for another attempt. If it was forwarded to this node, responds with 421 and returns false, so
+ * that the forwarding node retries instead. */
 static bool may_go_on(struct request *req)
 {
     forget_attempt(req);
     if (!req->is_forwarded) return true;
-    request_fail(req, 421, "not_leader", "Not the leader coordinator: node %u does not lead", req->backend->node_id);
+    request_fail(req, 421, "not_leader", "Not the leader coordinator: node %u is not the leader", req->backend->node_id);
     return false;
 }
 
@@ -451,8 +461,8 @@ void request_to_leader(struct request *req)
     else if (may_go_on(req)) request_wait(req, leader_deadline_ms(req), poll_leader);
 }
 
-/* The log took no proposal although this node led a moment ago, or still does but hands over just now: nothing was done. Looks for the leader
- * again, after a pause: executing it at once could be refused for ever. */
+/* Retries a request that had no effect because this node has lost or is transferring leadership. The retry is delayed,
+ * because immediate retries could be rejected in an endless loop. */
 static void on_refused(struct request *req)
 {
     if (!may_go_on(req)) return;
@@ -460,14 +470,14 @@ static void on_refused(struct request *req)
     else request_fail(req, 421, "not_leader", "Not the leader coordinator: leadership is changing");
 }
 
-/* ---- on the way there, and back ---- */
+/* ---- Forwarding to the leader ---- */
 static bool poll_applied_here(struct request *req, bool is_late)
 {
     struct replog_status status = backend_status(req->backend);
     bool is_applied = status.applied_index >= req->relayed_index;
     if (!is_applied && !is_late) return false;
     if (is_applied || req->held.status >= 300) send_held(req);
-    else request_fail(req, 503, "outcome_unknown", "Done by the leader, but not applied on node %u in time", req->backend->node_id);
+    else request_fail(req, 503, "outcome_unknown", "The leader completed the request, but node %u did not apply the change in time", req->backend->node_id);
     return true;
 }
 
@@ -485,8 +495,8 @@ static void relay(struct request *req, const struct http_response *response)
     request_wait(req, req->deadline_ms, poll_applied_here);
 }
 
-/* Silent, while another one leads: an answer will not come, or only after the client has given up. One that merely handed over
- * goes on to answer what it began. */
+/* Returns true if the node that received the forwarded request is unreachable and has been replaced as leader. No
+ * timely response can be expected then. A node that only transferred leadership still finishes its requests. */
 static bool is_leader_lost(const struct request *req)
 {
     struct replog_status status = backend_status(req->backend);
@@ -495,13 +505,13 @@ static bool is_leader_lost(const struct request *req)
     size_t count = req->backend->peers(req->backend->self, peers, ARRAY_COUNT(peers));
     for (size_t i = 0; i < count; i++)
         if (peers[i].id == req->forwarded_to) return !peers[i].is_reachable;
-    return true;                                           /* removed */
+    return true; /* The node was removed from the cluster. */
 }
 
 static bool poll_call(struct request *req, bool is_late)
 {
     if (!is_late && !is_leader_lost(req)) return false;
-    http_client_cancel(req->call);                         /* on_answer follows */
+    http_client_cancel(req->call); /* Cancelling triggers on_leader_response. */
     return true;
 }
 
@@ -511,11 +521,11 @@ static void on_answer(void *arg, const struct http_response *response)
     bool is_refused = response->error == 0 && response->status == 421;
     req->call = NULL;
     if (!is_refused) count_forward(req, response->error == 0 ? "ok" : response->error == ERR_TIMEOUT ? "timeout" : "unreachable");
-    if (is_refused || response->error == ERR_UNREACHABLE) {        /* nothing was done */
-        request_retry(req, REFUSED_RETRY_MS, leader_deadline_ms(req), poll_leader);        /* it may lead again in a moment */
+    if (is_refused || response->error == ERR_UNREACHABLE) { /* The request was not executed, so a retry is safe. */
+        request_retry(req, REFUSED_RETRY_MS, leader_deadline_ms(req), poll_leader);
     } else if (response->error != 0) {
-        request_fail(req, 503, "outcome_unknown", "The leader (node %u) was lost while it worked on the request: it was done or not; repeat it "
-                     "with the same idempotency-key", req->forwarded_to);
+        request_fail(req, 503, "outcome_unknown", "Lost contact with the leader (node %u). The request may or may not have been applied. "
+                                                  "Retry it with the same idempotency-key", req->forwarded_to);
     } else {
         relay(req, response);
     }
@@ -545,7 +555,7 @@ static void send_on(struct request *req, const struct replog_status *status, con
     request_wait(req, clock_monotonic_ms() + budget_ms + CALL_GRACE_MS, poll_call);
 }
 
-/* ---- idempotency keys ---- */
+/* ---- Idempotency keys ---- */
 static const struct request *find_running(const struct request *req)
 {
     LIST_EACH(node, &req->api->requests) {
@@ -562,7 +572,7 @@ static const struct idempotency_record *find_record(const struct request *req)
 
 static void replay(struct request *req, const struct idempotency_record *record)
 {
-    req->is_unconfirmed = false;                           /* the log has it */
+    req->is_unconfirmed = false; /* The stored response is already committed. */
     request_header(req, "idempotency-replayed", "true");
     if (record->etag != NULL) request_header(req, "etag", record->etag);
     if (record->location != NULL) request_header(req, "location", record->location);
@@ -575,11 +585,12 @@ static bool poll_joined(struct request *req, bool is_late)
     bool is_over = (record != NULL && record->status != 0) || find_running(req) == NULL, is_leader = backend_is_leader(req->backend);
     if (is_leader && !is_over && !is_late) return false;
     if (!is_leader || is_over) request_to_leader(req);
-    else request_fail(req, 503, "outcome_unknown", "The first request with this idempotency-key is still running; repeat it");
+    else request_fail(req, 503, "outcome_unknown", "An earlier request with this idempotency-key is still running. Try again");
     return true;
 }
 
-/* A known key is answered as the first time, a running one is joined. False: the handler must not run. */
+/* Returns true if the handler should run. A request with a completed idempotency key gets the stored response instead.
+ * If another request with the key is still running, this request waits for it. */
 static bool enter_key(struct request *req)
 {
     struct request_key *key = &req->key;
@@ -595,7 +606,7 @@ static bool enter_key(struct request *req)
         request_wait(req, req->deadline_ms - JOIN_RESERVE_MS, poll_joined);
     } else {
         key->is_executing = true;
-        key->is_answered = is_answered;                    /* but was too large to be kept: the handler finds it again */
+        key->is_answered = is_answered; /* If set, the response was too large to store, and the handler rebuilds it. */
         if (is_answered) request_header(req, "idempotency-replayed", "true");
         if (record != NULL) key->subject = request_copy(req, record->subject);
         if (record != NULL) key->claimed_at_ms = record->at_ms;
@@ -604,7 +615,7 @@ static bool enter_key(struct request *req)
     return false;
 }
 
-/* ---- running the handler ---- */
+/* ---- Running the handler ---- */
 static void read_body_and_handle(struct request *req)
 {
     if (!request_waits_for_share(req) || api_read_body(req)) req->handler->handle(req);
@@ -616,14 +627,15 @@ static void dispatch_read(struct request *req)
     else read_body_and_handle(req);
 }
 
-/* One turn of the loop takes all requests that have arrived, and no heartbeat leaves meanwhile: a few hundred lists would unseat the leader. So who may
- * not write has a share of its time, viewers one and those without a key another. */
+/* Throttles clients without write permission to a share of the event loop's time. One loop iteration handles all
+ * pending requests and sends no Raft heartbeat meanwhile, so a few hundred list requests could trigger an election.
+ * Viewers and clients without a key have separate shares. */
 static bool poll_share(struct request *req, bool is_late)
 {
     uint64_t *even_us = &req->api->readers_even_us[req->role == API_ROLE_VIEWER], began_us = clock_monotonic_ns() / 1000;
     uint64_t ahead_ms = *even_us > began_us ? (*even_us - began_us) / 1000 : 0, allowed_ms = (READERS_SHARE - 1) * LIMIT_READERS_BURST_MS;
     if (req->http == NULL || (is_late && ahead_ms > allowed_ms)) {
-        request_fail(req, 503, "overloaded", "Readers ask for more than this coordinator can answer: try again, or ask another one");
+        request_fail(req, 503, "overloaded", "This coordinator is overloaded with read requests. Try again, or use another coordinator");
     } else if (ahead_ms > allowed_ms) {
         request_retry(req, ahead_ms - allowed_ms, req->started_us / 1000 + LIMIT_READERS_WAIT_MS, poll_share);
     } else {
@@ -645,7 +657,7 @@ static void handle_read(struct request *req)
     else dispatch_read(req);
 }
 
-/* Of a consistent read: the leader's state after it. */
+/* Runs a strongly consistent read once the Raft barrier has confirmed that the leader's state is current. */
 static void on_barrier(void *arg, int status, uint64_t index, int result)
 {
     struct request *req = arg;
@@ -666,7 +678,7 @@ void request_execute(struct request *req)
     }
 }
 
-/* Any other read takes the state as it is here, unless that is one of the past. */
+/* Serves an ordinary read from the local state, once this node has caught up after startup. */
 static bool poll_caught_up(struct request *req, bool is_late)
 {
     struct replog_status status = backend_status(req->backend);
@@ -674,9 +686,9 @@ static bool poll_caught_up(struct request *req, bool is_late)
     if (status.is_caught_up)
         handle_read(req);
     else if (status.leader_id == 0)
-        request_fail(req, 503, "not_ready", "Node %u has started and knows no leader: more than half of the coordinators must run", status.id);
+        request_fail(req, 503, "not_ready", "Node %u has not found a leader since it started. A majority of the coordinators must be running", status.id);
     else
-        request_fail(req, 503, "not_ready", "Node %u has started and is still catching up with node %u", status.id, status.leader_id);
+        request_fail(req, 503, "not_ready", "Node %u is still catching up with node %u after startup", status.id, status.leader_id);
     return true;
 }
 
@@ -686,23 +698,24 @@ void request_start(struct request *req)
     unsigned flags = req->handler->flags;
     bool has_level = is_read(req) && (flags & ROUTE_LOCAL) == 0 && http_request_query(req->received, "consistency", &consistency);
     if ((flags & ROUTE_WRITE) != 0 && !api_query_bool(req, "dry_run", &req->is_dry_run)) return;
-    if (req->is_dry_run) flags &= ~(unsigned)ROUTE_WRITE;          /* a dry run does not need the leader */
+    if (req->is_dry_run) flags &= ~(unsigned)ROUTE_WRITE;          /* A dry run does not need the leader. */
     if (has_level && !text_is(consistency, "strong")) request_fail(req, 400, "invalid_parameter", "consistency can only be \"strong\"");
     else if (has_level || (flags & (ROUTE_WRITE | ROUTE_STRONG)) != 0) request_to_leader(req);
     else if ((flags & ROUTE_LOCAL) != 0) handle_read(req);
     else request_wait(req, leader_deadline_ms(req), poll_caught_up);
 }
 
-/* ---- proposing ---- */
+/* ---- Proposing commands ---- */
 static void on_proposed(void *arg, int status, uint64_t index, int result)
 {
     struct request *req = arg;
     count_result(req, "perun_cluster_proposals_total", "Commands proposed by this node", status != 0 ? "unknown" : result == 0 ? "applied" : "refused");
     if (status == 0) req->is_unconfirmed = false;
-    if (status == 0 && result == ERR_REPEATED) request_to_leader(req);             /* its key is known by now: answered as the first time */
+    /* Another request committed the same idempotency key first. Start over to return that request's response. */
+    if (status == 0 && result == ERR_REPEATED) request_to_leader(req);
     else if (status == 0) req->on_applied(req, index, result);
     else if (status == ERR_NOT_LEADER) on_refused(req);
-    else request_fail(req, 503, "outcome_unknown", "The outcome of the request is unknown: it was done or not; repeat it with the same idempotency-key");
+    else request_fail(req, 503, "outcome_unknown", "The request may or may not have been applied. Retry it with the same idempotency-key");
 }
 
 static uint32_t commit_ms(const struct request *req)
@@ -727,12 +740,12 @@ void request_propose(struct request *req, struct command *command, request_appli
     switch (rc) {
     case 0: return;
     case ERR_NOT_LEADER: on_refused(req); return;
-    case ERR_TOO_BIG: request_fail(req, 422, "invalid_spec", "The change is too large for one entry of the log"); return;
+    case ERR_TOO_BIG: request_fail(req, 422, "invalid_spec", "The change is too large for one Raft log entry"); return;
     case ERR_STORAGE_FULL:
-        request_fail(req, 503, "storage_full", "The disk of the leader (node %u) is nearly full: make room in its data directory", req->backend->node_id);
+        request_fail(req, 503, "storage_full", "The disk of the leader (node %u) is nearly full. Free up space on the disk of its data directory", req->backend->node_id);
         return;
     case ERR_CLOSED: request_fail(req, 503, "shutting_down", "The coordinator is stopping"); return;
-    default: request_fail(req, 503, "overloaded", "The coordinator cannot take the change now: %s", err_text(rc));
+    default: request_fail(req, 503, "overloaded", "The coordinator cannot accept the change now: %s", err_text(rc));
     }
 }
 
@@ -744,7 +757,7 @@ void request_claim(const struct request *req, struct command *command, const cha
     command->claim.subject = command_text(command, text_of(subject));
 }
 
-/* ---- an answer that the group must know, or confirm, first ---- */
+/* ---- Storing or confirming a deferred response ---- */
 static struct command *kept_command(struct request *req)
 {
     struct command *command = request_command(req, COMMAND_REQUEST_KEPT);
@@ -791,7 +804,7 @@ static void on_confirmed(void *arg, int status, uint64_t index, int result)
 {
     (void)index, (void)result;
     if (status == 0) send_held(arg);
-    else on_refused(arg);                                  /* nothing was done: who leads now looks at its own state */
+    else on_refused(arg); /* The request changed nothing, so the current leader can evaluate it again. */
 }
 
 static void confirm_held(struct request *req)

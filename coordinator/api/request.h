@@ -1,11 +1,18 @@
-/* The life of one request. What the client sent is taken over on arrival: a client that leaves cancels nothing and changes nothing.
- * Handlers either answer at once, or propose, or wait; each ends with exactly one request_respond or request_fail, after which req is dead.
+/* The lifecycle of an API request. All functions run on the event loop, except that jobs (job.h) respond from a forked
+ * child.
  *
- * Writes are the leader's: they run here if this node leads, else they are sent on, once and unchanged, and the answer is relayed when this
- * node has applied what it reports. A decision leaves only when the group stands behind it: the answer to a request with an idempotency-key
- * is in the log before it is sent (coordinator/control/idempotency.h); any other one that has no entry of its own in the log (a refusal, or
- * nothing left to do) may come from a leader that was replaced without its knowing, and waits until the group has confirmed it (Raft,
- * section 8: as for a read). */
+ * A request owns the data that the client sent, so it keeps running if the client disconnects. A handler responds
+ * immediately, proposes a command, or waits. It must finish with exactly one call to request_respond or request_fail,
+ * after which req is invalid.
+ *
+ * Only the leader executes writes. A follower forwards a write unchanged, and relays the response after it has applied
+ * the write itself. A forwarded request is never forwarded again.
+ *
+ * The response to a write is deferred until a Raft quorum backs it:
+ * - With an idempotency key, the response is committed to the log before it is sent
+ *   (coordinator/control/idempotency.h).
+ * - A rejected or no-op write has no log entry, and could have been decided by a deposed leader. Its response waits
+ *   until a quorum confirms the leadership, as for a linearizable read (Raft paper, section 8). */
 #pragma once
 
 #include "common/base/arena.h"
@@ -16,16 +23,16 @@
 #include "coordinator/sessions/backend.h"
 
 enum route_flag {
-    ROUTE_WRITE = 1,               /* replicated: the leader executes it */
-    ROUTE_BODY = 2,                /* a JSON object is required */
-    ROUTE_BODY_OPTIONAL = 4,       /* empty, null or a JSON object */
-    ROUTE_BATCH = 8,               /* bodies of the 16 MiB class */
-    ROUTE_IDEMPOTENT = 16,         /* takes an idempotency-key */
-    ROUTE_UNLIMITED = 32,          /* never rate limited, and it waits for no turn */
-    ROUTE_LOCAL = 64,              /* about this process, not about the replicated state: it neither waits nor takes ?consistency=strong */
-    ROUTE_PEER = 128,              /* between coordinators */
-    ROUTE_STRONG = 256,            /* a read that is always ?consistency=strong */
-    ROUTE_COMPILES = 512,          /* the whole handler runs as a job (job.h) */
+    ROUTE_WRITE = 1, /* Changes the replicated state, so it runs on the leader. */
+    ROUTE_BODY = 2, /* The body must be a JSON object. */
+    ROUTE_BODY_OPTIONAL = 4, /* The body may be empty, null or a JSON object. */
+    ROUTE_BATCH = 8, /* Allows bodies of up to LIMIT_BODY_BATCH_BYTES_MAX. */
+    ROUTE_IDEMPOTENT = 16, /* Accepts an idempotency-key header. */
+    ROUTE_UNLIMITED = 32, /* Exempt from rate limiting and reader throttling. */
+    ROUTE_LOCAL = 64, /* Served by this node even before it has caught up. Does not accept ?consistency=strong. */
+    ROUTE_PEER = 128, /* Only other coordinators may call the route. */
+    ROUTE_STRONG = 256, /* A read that always behaves as with ?consistency=strong. */
+    ROUTE_COMPILES = 512, /* The whole handler runs as a job (job.h). */
 };
 
 struct api;
@@ -36,21 +43,26 @@ struct route {
     void (*handle)(struct request *req);
 };
 
-/* Looks whether what req waits for has come. True: it has answered or gone on, and req may be dead. is_late: the last call. */
+/* Checks the condition that req is waiting for. Returns false to keep waiting. Returns true after responding or
+ * starting the next step, in which case req may have been freed. Must return true if is_late is set, which signals the
+ * timeout. */
 typedef bool (*request_poll_fn)(struct request *req, bool is_late);
-/* The command is applied here; result is that of control_apply. */
+/* Called after the command has been applied on this node. `result` is the return value of control_apply. */
 typedef void (*request_applied_fn)(struct request *req, uint64_t index, int result);
 
-struct request_key {                               /* the idempotency-key (section 1.1 of docs/api.md) */
-    char text[API_REQUEST_ID_BYTES];               /* "": none */
-    uint64_t hash;                                 /* of path and body */
-    bool is_executing;                             /* here, until its answer is sent: others with this key join it */
-    bool is_answered;                              /* the answer is in the log, or on its way there */
-    const char *subject;                           /* of the effect that is there already, but not its answer; NULL: do it */
-    uint64_t claimed_at_ms;                        /* wall time of that effect */
+struct request_key { /* The request's idempotency key and its processing state. */
+    char text[API_REQUEST_ID_BYTES]; /* Empty if the request has no idempotency key. */
+    uint64_t hash; /* Hash of the path and the body. */
+    /* The handler is running on this node. Other requests with the same key wait for its response. */
+    bool is_executing;
+    bool is_answered; /* The response has been proposed or committed to the Raft log. */
+    /* Set if an earlier request with this key took effect but its response was not stored. Identifies the affected
+     * object, so that the handler can rebuild the response. NULL if the handler must perform the write. */
+    const char *subject;
+    uint64_t claimed_at_ms; /* Wall-clock time at which the earlier request took effect. */
 };
 
-struct request_answer {                            /* waits until it may leave */
+struct request_answer { /* A response that is complete but may not be sent yet. */
     unsigned status;
     const char *content_type;
     struct text body;
@@ -58,104 +70,115 @@ struct request_answer {                            /* waits until it may leave *
 };
 
 struct request {
-    struct list node;                              /* in api->requests */
-    struct list wait_node;                         /* in api->waiting while it polls */
+    struct list node; /* Link in api->requests. */
+    struct list wait_node; /* Link in api->waiting while the request is waiting. */
     struct api *api;
     const struct backend *backend;
-    struct http_request *http;                     /* to answer, and for nothing else; NULL after the client left */
-    struct http_request *received;                 /* what it sent; owned */
-    struct arena arena;                            /* of all texts below */
+    struct http_request *http; /* Used only to respond. NULL after the client disconnects. */
+    struct http_request *received; /* The headers and body that the client sent. Owned. */
+    struct arena arena; /* Holds the strings of this struct and the handler's state. */
     enum http_method method;
-    const char *path;                              /* decoded */
-    const struct api_route *route;                 /* NULL: none */
+    const char *path; /* Percent-decoded. */
+    const struct api_route *route; /* NULL if no route matched. */
     const struct route *handler;
-    const char *args[API_PARAMS_MAX];              /* path parameters */
+    const char *args[API_PARAMS_MAX]; /* Path parameters. */
     char request_id[API_REQUEST_ID_BYTES];
-    const char *cors_origin;                       /* NULL: the response has no CORS headers */
+    const char *cors_origin; /* NULL if the response gets no CORS headers. */
     enum api_role role;
     char actor[LIMIT_NAME_BYTES_MAX + 16];
-    struct json *body;                             /* owned; NULL if there is none */
+    struct json *body; /* Owned. NULL if the request has no body. */
     struct request_key key;
-    uint64_t started_us;                           /* monotonic, arrival of the last byte */
-    uint64_t deadline_ms;                          /* monotonic */
-    bool is_stream;                                /* it holds one of the places for streams */
-    bool is_forwarded;                             /* a peer sent it: never send it on */
-    bool is_dry_run;                               /* of a write: it is a read, and stays here */
-    bool is_unconfirmed;                           /* a write, executed here, and nothing proves yet that this node still leads */
-    uint32_t attempts;                             /* of a handler that starts over */
-    uint32_t forwarded_to;                         /* node that has the request */
-    struct http_client_request *call;              /* to that node; NULL: answered */
-    uint64_t relayed_index;                        /* of its answer */
-    void (*on_gone)(struct request *req);          /* the client left; NULL: the request goes on without it */
+    uint64_t started_us; /* Monotonic time at which the last byte of the request arrived. */
+    uint64_t deadline_ms; /* Monotonic time. */
+    bool is_stream; /* The request occupies a stream slot. */
+    bool is_forwarded; /* Another coordinator forwarded the request, so it must not be forwarded again. */
+    bool is_dry_run; /* A write with ?dry_run=true, which is handled locally like a read. */
+    /* This node is executing the write, but a quorum has not yet confirmed that it is still the leader. */
+    bool is_unconfirmed;
+    uint32_t attempts; /* Number of times the handler restarted after a conflicting write. */
+    uint32_t forwarded_to; /* Id of the node that the request was forwarded to. */
+    struct http_client_request *call; /* The forwarding call in flight, or NULL. */
+    uint64_t relayed_index; /* Log index that this node must apply before it relays the leader's response. */
+    void (*on_gone)(struct request *req); /* Called when the client disconnects. May be NULL. */
     request_poll_fn poll;
     uint64_t poll_until_ms;
-    struct net_timer *timer;                       /* of the last look, or of the first one */
+    struct net_timer *timer; /* The timeout of request_wait, or the delay of request_retry. */
     request_applied_fn on_applied;
-    void *state;                                   /* of the handler; see request_state */
-    void (*free_state)(void *state);               /* what else has to end with req; NULL: nothing */
-    struct text_builder answer;                    /* see request_json */
+    void *state; /* The handler's state. See request_state. */
+    void (*free_state)(void *state); /* Optional destructor for `state`, called when the request is freed. */
+    struct text_builder answer; /* The response body being built. See request_json. */
     struct json_writer writer;
-    struct api_headers headers;                    /* of the answer */
+    struct api_headers headers; /* Response headers. */
     struct request_answer held;
-    struct job *job;                               /* the latest one (job.c), or NULL */
-    struct compilation *compilation;               /* of a deployment (api_compile.c), or NULL */
-    struct bytes_buffer *copied_answer;            /* in a copy of the process: the status (unsigned) and the body go here; else NULL */
+    struct job *job; /* The request's latest job (job.c), or NULL. */
+    struct compilation *compilation; /* The compilation result of a deployment (api_compile.c), or NULL. */
+    /* In a forked child, receives the response status (an unsigned) followed by the body. NULL in the main process. */
+    struct bytes_buffer *copied_answer;
 };
 
-/* ---- arrival ---- */
+/* ---- Accepting a request ---- */
 struct request *request_new(struct api *api, struct http_request *http);
-/* False: the idempotency-key is malformed and req is answered with 400. */
+/* Reads the idempotency-key header. If it is malformed, responds with 400 and returns false. */
 bool request_take_key(struct request *req);
-/* Of somebody who may not write: nothing is done for it before its turn, and its body is not read. */
+/* Returns true if the request is subject to reader throttling, which applies to clients without write permission. The
+ * body of such a request is not parsed until its handler is allowed to run. */
 bool request_waits_for_share(const struct request *req);
-/* To the handler: here, after a look at whoever leads if the route needs it, or on the leader. */
+/* Dispatches the request to its handler. Writes and strongly consistent reads go to the leader, and other requests run
+ * locally. */
 void request_start(struct request *req);
-void request_free(struct request *req);                             /* unanswered ones at the end of the process */
+void request_free(struct request *req); /* Frees the request without sending a response. */
 
-/* ---- answering ---- */
-/* Copies value; name is a literal. */
+/* ---- Responding ---- */
+/* Adds a response header. The value is copied, and the name must be a string literal. */
 void request_header(struct request *req, const char *name, const char *value);
 bool request_takes_gzip(const struct request *req);
-/* The header "location": /api/v1/cluster/<collection>/<id> */
+/* Sets the location header to /api/v1/cluster/<collection>/<id>. */
 void request_location(struct request *req, const char *collection, const char *id);
 void request_respond(struct request *req, unsigned status, struct text json);
 void request_respond_as(struct request *req, unsigned status, const char *content_type, struct text body);
-/* The answer as it is written, from the beginning; request_respond_json sends it. */
+/* Clears the response body and returns a writer for it. Send the body with request_respond_json. */
 struct json_writer *request_json(struct request *req);
 void request_respond_json(struct request *req, unsigned status);
 void request_fail(struct request *req, unsigned status, const char *code, const char *format, ...) PRINTF_LIKE(4, 5);
-/* extra: "" or `,"key":value` */
+/* Like request_fail, with more JSON fields in the error object. `extra` is empty or has the form `,"key":value`. */
 void request_fail_extra(struct request *req, unsigned status, const char *code, const char *extra, const char *format, ...) PRINTF_LIKE(5, 6);
-/* Something that no handler knows how to explain: a refusal of apply that was checked before. */
+/* Responds to a control_apply error that the handler does not handle. ERR_FULL becomes 503, and any other error becomes
+ * 500. */
 void request_fail_refused(struct request *req, int result);
-/* request id, node, leader and index, as far as they are not there yet, and CORS: for streams; answers get them by themselves */
+/* Adds the request id, node, leader, index and CORS headers. Streams must call this, while request_respond does so
+ * automatically. */
 void request_add_common_headers(struct request *req);
 
-/* ---- going on later ---- */
-/* What the handler has to remember until then: zeroed, in req->state, and freed with req, as copies of texts are (NULL is NULL). */
+/* ---- Waiting ---- */
+/* Allocates zeroed handler state and stores it in req->state. The memory is freed with the request. */
 void *request_state(struct request *req, size_t size_bytes);
+/* Returns a copy of the string that is freed with the request, or NULL if `text` is NULL. */
 char *request_copy(struct request *req, const char *text);
-/* poll runs now, then after each change of the state, the leader or the liveness, and a last time at until_ms. */
+/* Calls `poll` now and whenever the replicated state, the leader or worker liveness changes, until it returns true. The
+ * last call is at the monotonic time until_ms. */
 void request_wait(struct request *req, uint64_t until_ms, request_poll_fn poll);
-/* The same, but the first look is in after_ms: for what was tried just now. */
+/* Like request_wait, but delays the first call by after_ms. Use it after a failed attempt. */
 void request_retry(struct request *req, uint64_t after_ms, uint64_t until_ms, request_poll_fn poll);
-uint64_t request_left_ms(const struct request *req);                /* until its deadline */
-/* Something changed: those that wait look again. */
+uint64_t request_left_ms(const struct request *req); /* Returns the time remaining until the deadline. */
+/* Polls all waiting requests. */
 void requests_wake(struct api *api);
-/* Their time is over: they answer with what there is. */
+/* Times out all waiting requests immediately. */
 void requests_end_waits(struct api *api);
 
-/* ---- writing ---- */
-/* The caller owns the result. */
+/* ---- Writes ---- */
+/* Creates a command with the current time and this node's id. The caller owns the result. */
 struct command *request_command(const struct request *req, enum command_kind kind);
-/* Takes command and signs it. on_applied follows, or req is answered (503 outcome_unknown), or goes to whoever leads now. */
+/* Adds the actor and request id to the command, proposes it and frees it. Calls on_applied when the command has been
+ * applied. If the proposal fails, the request gets an error response or is forwarded to the new leader. */
 void request_propose(struct request *req, struct command *command, request_applied_fn on_applied);
-/* The command is the effect of req, and its answer will be about `subject`. Nothing without an idempotency-key. */
+/* Attaches the request's idempotency key, if any, to the command. A retry finds `subject` in req->key.subject. */
 void request_claim(const struct request *req, struct command *command, const char *subject);
-/* For an effect that is no command: notes in the log that it begins, then calls begin. At once without an idempotency-key. */
+/* Like request_claim, for an action that is not a command. Commits the idempotency key to the log and then calls
+ * `begin`. Without a key, calls `begin` immediately. */
 void request_begin(struct request *req, const char *subject, request_applied_fn begin);
-/* This node leads: runs the handler, also once more for one whose plan was overtaken; of a read after a barrier. */
+/* Runs the handler on this node, which must be the leader. A read first waits for a Raft barrier. A handler may call
+ * this to start over after a conflicting write. */
 void request_execute(struct request *req);
-/* Runs the handler if this node leads, sends the request on if another one does, waits for a leader else (at most
- * LIMIT_LEADER_WAIT_MS from the arrival of the request, then 421). */
+/* Runs the handler if this node is the leader, and otherwise forwards the request. Responds with 421 if no leader is
+ * available within LIMIT_LEADER_WAIT_MS of the request's arrival. */
 void request_to_leader(struct request *req);

@@ -1,3 +1,4 @@
+/* Converts a worker's trace responses into server-sent events. */
 #include "coordinator/api/trace_view.h"
 
 struct json_writer trace_view_begin(struct trace_view *view, const char *event)
@@ -14,7 +15,7 @@ void trace_view_end(struct json_writer *w)
     text_append_cstr(w->out, "\n\n");
 }
 
-/* FATES: it cannot be told. */
+/* Returns the object's outcome, or `FATES` if it is missing or unknown. */
 static enum fate fate_of(const struct json *object)
 {
     return fate_find(text_of(json_text_or(object, "fate", "")));
@@ -27,8 +28,9 @@ static void put_fate(struct json_writer *w, enum fate fate, uint64_t line)
     else json_field_u64(w, "operator", line);
 }
 
-/* ---- one input ---- */
-/* What is said of an input that has no reasons. Its `text` may have values, its `rule` has none. */
+/* ---- Input events ---- */
+/* Returns the explanation for an input without reasons. The `text` field may contain payload values, so `rule` is used
+ * when payloads are hidden. */
 static const char *cause_of(const struct trace_view *view, const struct json *input)
 {
     return json_text_or(input, view->filter.has_payloads ? "text" : "rule", "");
@@ -37,7 +39,7 @@ static const char *cause_of(const struct trace_view *view, const struct json *in
 /* Appends the explanation of an input. If payloads are hidden, it lists only the rules, which contain no values. */
 static void append_text(const struct trace_view *view, const struct json *input, struct text_builder *out)
 {
-    if (fate_of(input) == FATE_OUT && !view->filter.has_payloads) return;       /* output topics may contain values */
+    if (fate_of(input) == FATE_OUT && !view->filter.has_payloads) return;       /* Output topics may contain payload values. */
     text_append_cstr(out, cause_of(view, input));
     if (view->filter.has_payloads) return;
     for (const struct json *part = json_first(json_get(input, "reasons")); part != NULL; part = json_next(part)) {
@@ -78,8 +80,8 @@ static bool is_shown(const struct trace_view *view, const struct json *input)
     return view->shown_in_second < view->filter.rate && (fate == FATES || (is_there && (view->filter.fates >> fate & 1) != 0));
 }
 
-/* ---- the sum ---- */
-/* `reason` NULL: there is none but the text. */
+/* ---- Summary events ---- */
+/* Counts one occurrence of a reason. `reason` is NULL if only its text is available. */
 static void count_rule(struct trace_view *view, enum fate fate, const char *text, const struct json *reason)
 {
     struct fate_reason one = { .fate = fate, .line = json_u64_or(reason, "line", 0), .text = text, .field = json_text_or(reason, "field", ""), .count = 1 };
@@ -140,7 +142,7 @@ void trace_view_sum(struct trace_view *view, uint64_t now_ms)
     view->summed_ms = now_ms;
 }
 
-/* ---- an answer ---- */
+/* ---- Worker responses ---- */
 static void read_counts(const struct json *answer, uint64_t out[FATES])
 {
     const struct json *fates = json_get(answer, "fates");

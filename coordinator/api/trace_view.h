@@ -1,33 +1,36 @@
-/* The answers of a worker that traces, as the events `input` and `reasons` of a stream. Pure. */
+/* Converts a worker's trace responses into the server-sent events `input` and `reasons`. These functions do no I/O and
+ * only borrow their JSON arguments. Times are monotonic milliseconds. */
 #pragma once
 
 #include "common/base/fate.h"
 #include "common/base/map.h"
 #include "common/json/value.h"
 
-struct trace_filter {                        /* which inputs are shown; all are counted */
-    uint32_t fates;                          /* a bit for each enum fate */
-    uint64_t line;                           /* of an operator at which they end or wait; 0: any */
-    uint64_t rate;                           /* at most so many a second */
-    bool has_payloads;                       /* else nothing is shown of what they hold */
+struct trace_filter { /* Selects the inputs to show. The summaries count all inputs. */
+    uint32_t fates; /* Bit mask of the outcomes to show. */
+    /* Show only inputs that the operator on this source line dropped or buffered. 0 matches any line. */
+    uint64_t line;
+    uint64_t rate; /* Maximum number of inputs shown per second. */
+    bool has_payloads; /* If false, payloads and values derived from them are omitted. */
 };
 
 struct trace_view {
     struct trace_filter filter;
-    struct text_builder out;                 /* events that are not sent yet */
-    uint64_t counted[FATES];                 /* by the worker, at its last answer */
-    uint64_t second, shown_in_second;        /* for the rate */
-    uint64_t summed_ms;                      /* the last `reasons`; all below is since then */
+    struct text_builder out; /* Events that have not been sent yet. */
+    uint64_t counted[FATES]; /* The worker's counters in its last response. */
+    uint64_t second, shown_in_second; /* State of the rate limit. */
+    uint64_t summed_ms; /* Time of the last `reasons` event. The fields below accumulate from that time. */
     uint64_t fates[FATES], explained, shown;
-    struct map rules;                        /* -> struct fate_reason */
+    struct map rules; /* The values are struct fate_reason. */
 };
 
-/* The worker's counters begin with those of this answer; NULL: at 0. */
+/* Uses the counters in `response` as the baseline for later responses. NULL sets the baseline to 0. */
 void trace_view_count_from(struct trace_view *view, const struct json *answer);
-/* Its inputs, and their `reasons` right behind them. */
+/* Appends an `input` event for each matching input in the response, followed by a `reasons` summary. */
 void trace_view_take(struct trace_view *view, const struct json *answer, uint64_t now_ms);
+/* Appends a `reasons` event that summarizes the inputs since the previous summary. */
 void trace_view_sum(struct trace_view *view, uint64_t now_ms);
-/* Any other event: its members go between the two. */
+/* Starts an event with the given name. Write its JSON fields, then call trace_view_end. */
 struct json_writer trace_view_begin(struct trace_view *view, const char *event);
 void trace_view_end(struct json_writer *w);
 void trace_view_free(struct trace_view *view);

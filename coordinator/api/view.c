@@ -1,10 +1,11 @@
+/* Renders the replicated state as JSON. */
 #include "coordinator/api/view.h"
 
 #include "common/base/mem.h"
 #include "common/base/url.h"
 #include "common/vpl/secrets.h"
 
-/* ---- order ---- */
+/* ---- Sorting ---- */
 static int compare_entries(const void *a, const void *b)
 {
     const struct map_entry *left = *(const struct map_entry *const *)a, *right = *(const struct map_entry *const *)b;
@@ -24,7 +25,7 @@ void **view_sorted(const struct map *map, size_t *count)
     return values;
 }
 
-/* ---- worker ---- */
+/* ---- Workers ---- */
 static uint32_t count_running(const struct worker *worker)
 {
     uint32_t count = 0;
@@ -76,7 +77,7 @@ void view_worker(struct json_writer *w, const struct worker *worker, const struc
     json_end_object(w);
 }
 
-/* ---- group ---- */
+/* ---- Pipeline groups ---- */
 static const char *worker_id_of(const struct instance *instance)
 {
     return instance->current.worker == NULL ? "" : instance->current.worker->id;
@@ -92,12 +93,12 @@ const char *view_reason(const struct instance *instance)
     const char *error = instance_error(instance);
     bool is_unplaced = instance->status == INSTANCE_DEPLOYING && instance->current.worker == NULL && instance->target.worker == NULL;
     if (error != NULL || !is_unplaced) return error;
-    if (instance->roll == ROLL_WAITING) return "its turn in the update has not come";
-    if (instance->deaths >= QUARANTINE_DEATHS) return "workers ran out of memory with it: it waits for one without another such pipeline";
-    return "no ready worker has room and the labels for it";
+    if (instance->roll == ROLL_WAITING) return "waiting for its turn in the rolling update";
+    if (instance->deaths >= QUARANTINE_DEATHS) return "workers ran out of memory while running this pipeline, so it is waiting for a worker with no other suspect pipeline";
+    return "no ready worker has free capacity and the required labels";
 }
 
-/* null: it needs none. */
+/* Writes the "standby" field, which is null for a stateless pipeline. */
 static void put_standby(struct json_writer *w, const struct control *control, const struct instance *instance)
 {
     const struct standby *standby = &instance->standby;
@@ -179,7 +180,7 @@ void view_group(struct json_writer *w, const struct control *control, const stru
     json_end_object(w);
 }
 
-/* A stored specification with its sources as they may be shown. */
+/* Writes a stored spec with the secrets in its programs masked. */
 static void put_spec(struct json_writer *w, const char *stored)
 {
     struct spec *spec = spec_of_normal_form(text_of(stored));
@@ -218,7 +219,7 @@ void view_history(struct json_writer *w, const struct group *group)
     json_end_object(w);
 }
 
-/* ---- topology ---- */
+/* ---- Topology ---- */
 static bool is_group_named_before(const struct worker *worker, const struct list *until, const struct group *group)
 {
     for (const struct list *node = worker->assigned.next; node != until; node = node->next)
@@ -241,7 +242,8 @@ static void put_topology_worker(struct json_writer *w, const struct worker *work
     json_end_object(w);
 }
 
-/* The first replica that has a worker; NULL: none has, or there is no such pipeline (`_external`). */
+/* Returns the first replica that has a worker. Returns NULL if there is none, or if the name is not a pipeline, such as
+ * `_external`. */
 static const struct instance *placed_instance(const struct group *group, const char *pipeline)
 {
     const struct spec_pipeline *found = spec_pipeline_find(group->spec, text_of(pipeline));
@@ -252,7 +254,7 @@ static const struct instance *placed_instance(const struct group *group, const c
     return NULL;
 }
 
-/* One line a route: each replica with each would be thousands for one. */
+/* Writes one entry per route. Listing every pair of replicas could produce thousands of entries. */
 static void put_route(struct json_writer *w, const struct group *group, const struct spec_route *route)
 {
     const struct instance *from = placed_instance(group, route->from_pipeline), *to = placed_instance(group, route->to_pipeline);
@@ -316,7 +318,7 @@ void view_topology(struct json_writer *w, const struct control *control)
     free((void *)groups);
 }
 
-/* ---- connectors, migrations, history, scaling ---- */
+/* ---- Migrations, history events and the scaling policy ---- */
 void view_migration(struct json_writer *w, const struct migration *migration, uint64_t wall_ms)
 {
     uint64_t end_ms = migration->finished_at_ms != 0 ? migration->finished_at_ms : wall_ms;

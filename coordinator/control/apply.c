@@ -1,4 +1,4 @@
-/* Dispatch of commands, and those that touch nothing but themselves. */
+/* Command dispatch, and the handlers for membership and cluster-wide settings. */
 #include "coordinator/control/apply.h"
 
 #include <stdio.h>
@@ -7,7 +7,7 @@
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
-_Static_assert(LIMIT_RAFT_NODES_MAX == 16, "numbers of members are part of the format: another range needs a new CONTROL_FORMAT");
+_Static_assert(LIMIT_RAFT_NODES_MAX == 16, "the range of member ids is part of the format; changing it requires a new CONTROL_FORMAT");
 
 bool is_at_limit(size_t count, uint32_t count_max)
 {
@@ -48,7 +48,7 @@ static struct member *member_insert(struct control *c, uint32_t node_id)
     return &c->members[at];
 }
 
-/* Numbers that were never used come first. 0: all are taken. */
+/* Returns a free node id, preferring one that was never used. Returns 0 if all are taken. */
 static uint32_t free_number(const struct control *c)
 {
     uint32_t used = 0;
@@ -106,7 +106,8 @@ static int apply_state_checked(struct change *change, const struct command_state
         *check = (struct state_check){ .index = change->index, .index_before = change->c->applied_index, .at_ms_before = change->c->applied_at_ms };
         return 0;
     }
-    if (cmd->index != check->index) return ERR_STALE;             /* started since */
+    /* A newer check has begun, or this node restarted after the check began. */
+    if (cmd->index != check->index) return ERR_STALE;
     check->has_leader_hash = true;
     check->leader_hash = cmd->hash;
     return 0;
@@ -125,7 +126,7 @@ static int apply_member_removed(struct change *change, const struct command_memb
     return 0;
 }
 
-/* ---- the rest ---- */
+/* ---- settings and dispatch ---- */
 
 static int apply_scaling_policy_set(struct change *change, const struct command_scaling_policy_set *cmd)
 {
@@ -140,11 +141,11 @@ static int apply_scaling_policy_set(struct change *change, const struct command_
     return 0;
 }
 
-/* What is too much by now goes when the next of its kind comes. */
+/* Lower limits take effect lazily. Excess records are evicted when the next record of the same type is added. */
 static int apply_retention_set(struct change *change, const struct command_retention_set *cmd)
 {
     struct retention retention = {
-#define KEPT(name, limit, first, least) .name = cmd->name,
+#define RETENTION(name, limit, initial, minimum) .name = cmd->name,
 #include "coordinator/control/retention.def"
     };
     if (!retention_is_sound(&retention)) return ERR_INVALID;
@@ -161,7 +162,7 @@ static int apply_pruned(struct change *change, const struct command_pruned *cmd)
 static int dispatch(struct change *change)
 {
     const struct command *cmd = change->cmd;
-    switch (cmd->kind) {                          /* no default: the compiler names the command that is forgotten */
+    switch (cmd->kind) { /* There is no default case, so the compiler reports unhandled commands. */
 #define COMMAND(KIND, name) case COMMAND_##KIND: return apply_##name(change, &cmd->name);
 #include "coordinator/control/command.def"
     case COMMAND_KIND_COUNT: break;

@@ -1,11 +1,12 @@
-/* A committed command changes the state, and nothing else happens: no effect, no clock, no chance. Equal commands in equal order
- * give equal states on every coordinator, refused ones included. */
+/* Applies committed commands to the replicated state. Apply is deterministic and has no side effects, so the same
+ * sequence of commands produces the same state on every coordinator. Loop thread only. */
 #pragma once
 
 #include "coordinator/control/command.h"
 
-/* 0 or an enum err as listed in command.def; it is the same everywhere and reaches the proposer. A refused command changes only
- * the applied index and time. `index` grows from call to call. Copies what it keeps. */
+/* Applies one command and copies any data that it retains. `index` must increase with every call. Returns 0 or an error
+ * listed in command.def. The result is the same on every node and is passed to the proposer. A rejected command changes
+ * only the applied index and time. */
 MUST_CHECK int control_apply(struct control *c, uint64_t index, const struct command *cmd);
-/* Decodes and applies: the machine of the replicated log. An unreadable command is refused with its decoding error. */
+/* Decodes and applies a log entry. An unreadable command is rejected with its decoding error. */
 MUST_CHECK int control_apply_bytes(struct control *c, uint64_t index, struct bytes command);

@@ -1,4 +1,4 @@
-/* Connectors. A change of content rolls the pipelines that use it, as an update of their group does. */
+/* Applies connector commands. Changing a connector's settings starts a rolling update of the pipelines that use it. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
@@ -55,7 +55,7 @@ static void create(struct change *change, struct connector_spec spec)
     tell(change, HISTORY_CONNECTOR_CREATED, &connector->spec);
 }
 
-/* A new description alone restarts nothing. */
+/* Updates a connector. Changing only the description does not restart any pipeline. */
 static void update(struct change *change, struct connector *connector, struct connector_spec spec)
 {
     bool is_same_content = strcmp(connector->spec.type, spec.type) == 0 && labels_equal(&connector->spec.params, &spec.params);

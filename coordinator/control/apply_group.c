@@ -1,18 +1,18 @@
-/* Groups and their versions. All is checked before anything changes; then instances are matched by pipeline name and replica, so
- * that what did not change is not touched. */
+/* Applies pipeline group commands. A command is fully validated before the state changes. Instances are matched by
+ * pipeline name and replica number, so unchanged instances keep running. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
-struct put {                  /* one GROUP_PUT being checked and carried out */
+struct put { /* Context for applying one GROUP_PUT. */
     struct change *change;
     const struct command_group_put *cmd;
-    struct spec *spec;                 /* owned until the group takes it */
-    struct text_list *connectors;      /* owned until the group takes it; per pipeline */
-    struct group *group;               /* NULL while it does not exist */
-    struct map existing;               /* "pipeline#replica" -> struct instance of the version before */
+    struct spec *spec; /* Owned until it is moved into the group. */
+    struct text_list *connectors; /* Connector names per pipeline. Owned until they are moved into the group. */
+    struct group *group; /* NULL until a new group has been created. */
+    struct map existing; /* Maps "pipeline#replica" to the instance of the previous version. */
 };
 
 void uses_free(struct text_list *connectors, uint32_t count)
@@ -44,9 +44,10 @@ static void tell(struct change *change, enum history_kind kind, const struct gro
     text_builder_free(&detail);
 }
 
-/* ---- checking ---- */
+/* ---- validation ---- */
 
-/* The command has been read from its text a moment ago: its tree has the spec in it. One that was never written has only the text. */
+/* Reads the spec from the JSON tree of a decoded command. A command built in memory has no tree, so its spec string is
+ * parsed instead. */
 static int parse_spec(struct put *put)
 {
     struct json *parsed = NULL;
@@ -84,7 +85,7 @@ static int copy_uses(const struct control *c, const struct text_list *from, stru
     return 0;
 }
 
-/* `uses` follows the order of the spec and may leave pipelines out. */
+/* Checks that all referenced connectors exist. `uses` is in spec order and may omit pipelines. */
 static int check_connectors(struct put *put)
 {
     const struct control *c = put->change->c;
@@ -130,7 +131,7 @@ static int check_placement(const struct put *put, const struct command_placement
     return map_put_cstr(ids, placement->pipeline_id, ids) == NULL ? 0 : ERR_INVALID;
 }
 
-/* One placement per instance, in spec order; new ids are new. */
+/* Checks that there is one placement per instance, in spec order, and that new instance ids are unique. */
 static int check_placements(const struct put *put)
 {
     struct map ids = { 0 };
@@ -158,7 +159,7 @@ static int check(struct put *put)
     return check_placements(put);
 }
 
-/* ---- carrying out ---- */
+/* ---- execution ---- */
 
 static void create_group(struct put *put)
 {
@@ -172,7 +173,7 @@ static void create_group(struct put *put)
     put->group = group;
 }
 
-/* The oldest, but not the one that the group may return to. */
+/* Evicts the oldest version other than the rollback target. */
 static void forget_version(struct group *group)
 {
     bool is_base = group->base != NULL && group->versions.items[0].version == group->base->version;
@@ -193,7 +194,7 @@ static void add_version(struct put *put)
     *version = (struct group_version){ .version = put->cmd->version, .action = put->cmd->action, .at_ms = cmd->at_ms };
     version->actor = mem_strdup(cmd->actor == NULL ? "system" : cmd->actor);
     mem_replace(&version->request_id, cmd->request_id);
-    version->spec = mem_strdup(put->cmd->spec);       /* the normal form */
+    version->spec = mem_strdup(put->cmd->spec); /* Already in normal form. */
 }
 
 static void take_spec(struct put *put)
@@ -210,14 +211,13 @@ static void take_spec(struct put *put)
     mem_replace(&group->diagnostics, put->cmd->diagnostics);
 }
 
-/* What is left in `existing` has no place in the new spec: it runs on until the update is complete, or goes at once if it is
- * new itself. */
+/* Handles the instances that are not in the new spec. They keep running until the rollout completes. */
 static void add_leaving(struct put *put)
 {
     struct group *group = put->group;
     MAP_EACH(entry, &put->existing) {
         struct instance *instance = entry->value;
-        if (instance->program == NULL) {                          /* its turn never came */
+        if (instance->program == NULL) { /* The instance was never started, so remove it now. */
             instance_remove(put->change, instance, "no longer part of its group");
             continue;
         }
@@ -236,7 +236,7 @@ static struct instance *make_instance(struct put *put, uint32_t pipeline, uint32
     return instance;
 }
 
-/* Finds or makes every instance of the new spec, in its order. */
+/* Finds or creates each instance of the new spec, in spec order. */
 static void match_instances(struct put *put)
 {
     struct group *group = put->group;

@@ -1,4 +1,4 @@
-/* Assignments and what workers say about them. */
+/* Applies moves from the planner and status reports from workers. */
 #include "common/base/mem.h"
 #include "coordinator/control/machine.h"
 
@@ -10,30 +10,33 @@ static bool target_fits(const struct instance *instance, const struct worker *ta
     return target == instance->current.worker || target == instance->target.worker || worker_has_room(target);
 }
 
-/* A running instance is not restarted in place by a plan: only what failed, is unplaced or is lost may stay where it is. What is in
- * quarantine goes nowhere. */
+/* True if a move should be skipped because the instance is quarantined or is already running on the target. */
 static bool is_pointless(const struct instance *instance, const struct worker *target)
 {
     return instance->status == INSTANCE_QUARANTINED || (target == instance->current.worker && instance->status == INSTANCE_RUNNING);
 }
 
-/* The plan may be older than the planned move to its standby: that one has everything, and is next already. */
+/* True if a planned move to the standby is in progress. The standby has the full state, so an older failover plan must
+ * not replace it. */
 static bool has_successor(const struct instance *instance)
 {
     return instance->target_follows && !worker_is_lost(instance->target.worker);
 }
 
-/* The plan is older than the death of the current worker: the standby is about to run it. A new epoch, even there, would begin without what it knows. */
+/* True if the standby took over after this move was planned. Any new epoch, even on the same worker, would start
+ * without the standby's state. */
 static bool has_been_taken_over(const struct instance *instance, enum move_reason reason)
 {
     bool is_from_before = reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE || reason == MOVE_FAILOVER;
-    bool has_not_tried = instance->target.waiting.error == NULL;      /* so the connector failed the dead one */
+    /* If the target has reported no error, the connector failure occurred on the lost worker. */
+    bool has_not_tried = instance->target.waiting.error == NULL;
     is_from_before |= reason == MOVE_CONNECTOR_FAILURE && has_not_tried;
     bool is_arriving = instance->target.worker != NULL && instance_is_gone(instance) && instance->ran_epoch == instance->target.epoch;
     return is_from_before && is_arriving && !worker_is_lost(instance->target.worker);
 }
 
-/* A standby in sync goes before whom the plan named: it may have got there since. */
+/* Applies one move and returns false if it was skipped. In a failover, an in-sync standby overrides the planned target
+ * because it may have caught up since planning. */
 static bool move_apply(struct change *change, struct instance *instance, const struct command_move *move)
 {
     struct worker *target = control_worker(change->c, move->worker_id);
@@ -71,13 +74,14 @@ int apply_migration_finished(struct change *change, const struct command_migrati
     struct instance *instance = control_instance(change->c, migration->pipeline_id);
     INVARIANT(instance != NULL && instance->migration == migration);
     waiting_blame(change, instance, instance->target.worker, &instance->target.waiting);
-    instance_give_up(change, instance, cmd->error == NULL ? "given up" : cmd->error, true);
+    instance_give_up(change, instance, cmd->error == NULL ? "aborted" : cmd->error, true);
     return 0;
 }
 
 /* ---- reports ---- */
 
-/* It runs what it shall run: the session holds its subscriptions alone, and its turn in a rollout is over. */
+/* Records that the instance runs its desired program. Its broker session no longer has old subscriptions, and its
+ * rollout step is complete. */
 static void has_subscribed(struct change *change, struct instance *instance)
 {
     instance->was_down = false;
@@ -87,7 +91,8 @@ static void has_subscribed(struct change *change, struct instance *instance)
     rollout_running(change, instance);
 }
 
-/* The source runs another program than the instance shall: its broker sessions hold what that subscribed to, and nothing else. */
+/* Records that the source of a move runs an older program. The broker sessions now hold only that program's
+ * subscriptions. */
 static void source_has_subscribed(struct instance *instance)
 {
     program_list_free(&instance->previous);
@@ -106,7 +111,7 @@ static void now_running(struct change *change, struct instance *instance)
     has_subscribed(change, instance);
 }
 
-/* The target runs: from here on it is the one that counts. */
+/* Completes a move whose target is running by making the target the current assignment. */
 static void switch_over(struct change *change, struct instance *instance)
 {
     struct worker *target = instance->target.worker;
@@ -115,7 +120,8 @@ static void switch_over(struct change *change, struct instance *instance)
     bool has_record = instance->migration != NULL;
     instance_take_over(change, instance, NULL);
     now_running(change, instance);
-    instance_place(change, instance, target);         /* before it leaves `incoming`: a draining target is not empty in between */
+    /* Place the instance before clearing the target, so that a draining worker never appears empty. */
+    instance_place(change, instance, target);
     instance_aim(change, instance, NULL, 0);
     if (!has_record) history_add_instance(change, HISTORY_PLACEMENT_RUNNING, instance, "");
 }
@@ -123,11 +129,12 @@ static void switch_over(struct change *change, struct instance *instance)
 static const char *report_text(const struct command_report *report)
 {
     if (report->error != NULL) return report->error;
-    if (report->state == RUN_FENCED) return "the broker gave its session to another client";
+    if (report->state == RUN_FENCED) return "another client took over its broker session";
     return report->state == RUN_STOPPED ? "stopped by the worker" : "failed on the worker";
 }
 
-/* A failure when its turn in a rollout has come takes the rollout back; any other one is tried again. */
+/* Handles a failure report. A failure during the instance's rollout step triggers a rollback. Other failures are
+ * retried. */
 static void failed(struct change *change, struct instance *instance, const struct command_report *report)
 {
     if (report->state == RUN_FAILED && rollout_failed(change, instance, report_text(report))) return;
@@ -135,8 +142,9 @@ static void failed(struct change *change, struct instance *instance, const struc
     instance_give_up(change, instance, report_text(report), true);
 }
 
-/* It waits at the target as it did before, or is shown nowhere else any more. A lost worker's pipeline that ran is looked for another
- * place first (plan_unreached.c), and a trial that does not get through goes back. */
+/* True if a move should complete even though its target is still waiting for a connector. This requires that the
+ * instance was not running on the source either. Otherwise the planner tries other workers first (plan_unreachable.c).
+ * A failed probe returns to its source. */
 static bool has_arrived(const struct instance *instance)
 {
     bool is_trial = migration_is_trial(instance->migration) && handover_can_reverse(instance);
@@ -161,7 +169,8 @@ static void target_reported(struct change *change, struct instance *instance, co
 static void current_waits(struct change *change, struct instance *instance, const struct command_report *report)
 {
     bool has_ended = instance->current.is_running && !report->is_former_running;
-    if (has_ended) waiting_end(&instance->current.waiting);    /* from now on nothing goes on meanwhile */
+    /* The previous program has stopped, so the outage starts now. */
+    if (has_ended) waiting_end(&instance->current.waiting);
     instance->current.is_running = report->is_former_running;
     waiting_begin(change, instance, &instance->current.waiting, report);
 }
@@ -187,7 +196,7 @@ static void owner_reported(struct change *change, struct instance *instance, con
     UNREACHABLE();
 }
 
-/* While it moves, the source only tells whether there is something to return to. */
+/* Handles a report from the source of a move. These reports determine whether the instance can return there. */
 static void source_reported(struct change *change, struct instance *instance, const struct command_report *report)
 {
     bool is_trial = migration_is_trial(instance->migration) && instance->handover == HANDOVER_PREPARING;
@@ -196,7 +205,7 @@ static void source_reported(struct change *change, struct instance *instance, co
         if (instance->current.program != NULL) source_has_subscribed(instance);
     }
     if (report->state == RUN_RUNNING && is_trial) {
-        instance_give_up(change, instance, "it reaches the connector again where it is", false);
+        instance_give_up(change, instance, "the connector is reachable again from the current worker", false);
         if (instance->current.epoch == report->epoch && instance->current.program == NULL) owner_reported(change, instance, report);
     } else if (report->state == RUN_RUNNING) {
         waiting_end(&instance->current.waiting);
@@ -212,26 +221,27 @@ static void source_reported(struct change *change, struct instance *instance, co
     }
 }
 
-/* True: a newer report is known already. Else this is the newest from now on, whether it changes anything or not. */
+/* Returns true if this report or a newer one was already applied. Otherwise records its sequence number. */
 static bool is_outdated(struct instance *instance, const struct worker *worker, const struct command_report *report)
 {
     const uint64_t *seq = instance_seq(instance, worker, report->epoch);
     if (seq == NULL || report->seq == 0) return false;
     if (report->seq <= *seq) return true;
-    *(uint64_t *)(uintptr_t)seq = report->seq;           /* of `instance`, which may be changed here */
+    *(uint64_t *)(uintptr_t)seq = report->seq; /* The cast is safe because `seq` points into the mutable instance. */
     return false;
 }
 
-/* Also of one that runs already, and of an epoch that is over: the next one may have been assigned while the report was on its way. */
+/* Records a lost broker session. Reports for past epochs also count, because a new epoch may have been assigned while
+ * the report was in flight. */
 static void session_reported(struct change *change, struct instance *instance, const struct command_report *report)
 {
     if (!instance_lacks_loss(instance, report->epoch, report->sessions_lost)) return;
     instance->sessions_lost = report->sessions_lost;
     instance->sessions_lost_epoch = report->epoch;
-    history_add_instance(change, HISTORY_SESSION_LOST, instance, "the broker had forgotten its session, and with it what was published meanwhile");
+    history_add_instance(change, HISTORY_SESSION_LOST, instance, "the broker lost the pipeline's session and the messages published while it was disconnected");
 }
 
-/* Who ran it last has what its operators remember: the next owner goes on from that. */
+/* Records state resets and which worker has the latest state, so that the next owner can fetch it. */
 static void state_reported(struct change *change, struct instance *instance, const struct worker *worker, const struct command_report *report)
 {
     if (instance_seq(instance, worker, report->epoch) == NULL) return;

@@ -1,4 +1,5 @@
-/* Workers come, get lost, come back, drain and go. A loss and its failover are one entry; "unhealthy" follows when nothing waits. */
+/* Applies worker lifecycle commands. A worker's loss and its failover are recorded in one log entry. The worker becomes
+ * "unhealthy" once no instances are assigned to it. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
@@ -56,7 +57,7 @@ void worker_check_empty(struct change *change, struct worker *worker)
     tell(change, HISTORY_WORKER_DRAINED, worker, worker_reason_name(worker->drain));
 }
 
-/* The status of a worker that is connected. */
+/* Sets the status of a connected worker. */
 static void show_connected(struct change *change, struct worker *worker)
 {
     if (worker->address == NULL) worker_set_status(change, worker, WORKER_REGISTERING, WORKER_REASON_NONE);
@@ -64,7 +65,7 @@ static void show_connected(struct change *change, struct worker *worker)
     else worker_set_status(change, worker, WORKER_READY, WORKER_REASON_NONE);
 }
 
-/* ---- lives: from joining to being lost or replaced by a new process ---- */
+/* ---- flap detection ---- */
 
 static void begin_life(struct change *change, struct worker *worker)
 {
@@ -76,7 +77,7 @@ static void end_life(struct change *change, struct worker *worker)
     uint64_t at_ms = change->cmd->at_ms;
     bool is_short = worker->joined_at_ms != 0 && at_ms >= worker->joined_at_ms && at_ms - worker->joined_at_ms < WORKER_STABLE_MS;
     worker->short_lives = is_short ? worker->short_lives + 1 : 0;
-    if (worker->short_lives == WORKER_FLAPS) tell(change, HISTORY_WORKER_FLAPPING, worker, "lost again and again, no new pipelines until it is stable");
+    if (worker->short_lives == WORKER_FLAPS) tell(change, HISTORY_WORKER_FLAPPING, worker, "the worker was lost repeatedly and gets no new pipelines until it is stable");
 }
 
 int apply_worker_stable(struct change *change, const struct command_worker_stable *cmd)
@@ -85,7 +86,7 @@ int apply_worker_stable(struct change *change, const struct command_worker_stabl
     if (worker == NULL) return ERR_NOT_FOUND;
     if (worker_is_lost(worker) || !worker_is_flapping(worker) || worker->joined_at_ms != cmd->joined_at_ms) return ERR_STALE;
     worker->short_lives = 0;
-    tell(change, HISTORY_WORKER_STABLE, worker, "connected for long enough");
+    tell(change, HISTORY_WORKER_STABLE, worker, "the connection is stable again");
     return 0;
 }
 
@@ -150,32 +151,35 @@ static int check_join(const struct change *change, const struct worker *worker, 
 static const char *why_it_waits(const struct change *change, const struct instance *instance, const char *otherwise)
 {
     const struct worker *keeper = instance_keeper(change->c, instance);
-    return keeper == NULL || !worker_is_lost(keeper) ? otherwise : "it waits for a lost worker, which has what it remembers on its disk";
+    return keeper == NULL || !worker_is_lost(keeper) ? otherwise : "waiting for the lost worker that has the pipeline's state on disk";
 }
 
-/* It moved, and `worker` has all that it remembers on its disk. Its target has nothing yet, and would begin anew. */
+/* True if the instance is moving but only `worker` has its state. The target would start with empty state. */
 static bool moved_with_nothing(const struct change *change, const struct instance *instance, const struct worker *worker)
 {
     return instance->target.worker != NULL && !instance->target_follows && !instance_is_gone(instance) && instance_keeper(change->c, instance) == worker;
 }
 
-/* Else the planner decides. */
+/* True if the instance can restart in place. Otherwise the planner chooses a worker. */
 static bool may_restart_on(const struct worker *worker, const struct instance *instance, const struct worker *keeper)
 {
     return worker_takes_work(worker) && (worker == keeper || !worker_is_flapping(worker)) && instance->deaths < QUARANTINE_DEATHS;
 }
 
-/* The process is a new one and runs nothing: what it had gets new epochs in place, or looks for another worker. */
+/* Handles a restarted worker, which has no running instances. Each instance either gets a new epoch on this worker or
+ * is placed elsewhere. */
 static void restart_instances(struct change *change, struct worker *worker)
 {
     LIST_EACH(node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
         const struct label_list *selector = &instance_spec_elsewhere(instance)->worker_selector;
         const struct worker *keeper = instance_keeper(change->c, instance);
-        /* Its own disk has all that it ever did. Its standby may lack the end of that: without coordinators it may have gone on alone. */
+        /* Prefer the worker's own disk to the standby. The worker may have continued without the standby while no
+         * coordinator was reachable. */
         bool has_heir = instance_has_heir(instance) && !moved_with_nothing(change, instance, worker);
         bool has_next = (instance->standby.is_in_sync && keeper != worker) || has_heir;
-        bool awaits_another = !has_next && keeper != NULL && keeper != worker && worker_is_lost(keeper);         /* which has run it since */
+        /* Another worker ran the instance more recently and has newer state. */
+        bool awaits_another = !has_next && keeper != NULL && keeper != worker && worker_is_lost(keeper);
         if (!has_next && !awaits_another && may_restart_on(worker, instance, keeper) && labels_match(&worker->labels, selector)) {
             rollout_put_off(change, instance);
             instance->current.is_running = false;
@@ -192,14 +196,15 @@ static void restart_instances(struct change *change, struct worker *worker)
     }
 }
 
-/* The same process is back before its pipelines went elsewhere: it still has them, and will say so. */
+/* Handles a process that reconnects before its instances were moved. It still runs them and will report their
+ * status. */
 static void resume_instances(struct change *change, struct worker *worker)
 {
     LIST_EACH(node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
         if (instance->status != INSTANCE_FAILED || instance->retry_at_ms != 0 || instance_is_gone(instance)) continue;
         instance->assigned_at_ms = change->cmd->at_ms;
-        if (instance->current.seq > 0) instance->current.seq--;              /* what it said last counts again */
+        if (instance->current.seq > 0) instance->current.seq--; /* Accept a repeat of the worker's last report. */
         instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
     }
 }
@@ -224,11 +229,11 @@ static void rejoin(struct change *change, struct worker *worker, const struct co
         worker->superseded_session = 0;
         worker->desired_index = change->index;
     }
-    if (was_lost) worker->reason = WORKER_REASON_NONE;        /* so that show_connected sees a change */
+    if (was_lost) worker->reason = WORKER_REASON_NONE; /* Force set_connected_status to detect a change. */
     show_connected(change, worker);
     if (was_lost) worker->status_since_ms = change->cmd->at_ms;
-    if (was_lost) tell(change, HISTORY_WORKER_RECOVERED, worker, is_new_process ? "as a new process" : "the same process");
-    else if (is_new_process) tell(change, HISTORY_WORKER_REGISTERED, worker, "as a new process");
+    if (was_lost) tell(change, HISTORY_WORKER_RECOVERED, worker, is_new_process ? "the worker restarted" : "the same process reconnected");
+    else if (is_new_process) tell(change, HISTORY_WORKER_REGISTERED, worker, "the worker restarted");
     if (is_new_process) standby_end_all(change, worker, "its worker was restarted", 0);
     if (is_new_process) restart_instances(change, worker);
     else if (was_lost) resume_instances(change, worker);
@@ -256,9 +261,10 @@ int apply_worker_joined(struct change *change, const struct command_worker_joine
     return 0;
 }
 
-/* ---- losing ---- */
+/* ---- worker loss ---- */
 
-/* Moves whose target is lost: an alive source goes on, else the moves of this entry may name another target. */
+/* Aborts moves to a lost worker. Unless `with_gone_sources` is set, moves without a live source are skipped so that
+ * this log entry can still retarget them. */
 static void drop_incoming(struct change *change, struct worker *worker, bool with_gone_sources)
 {
     LIST_EACH(node, &worker->incoming) {
@@ -266,7 +272,8 @@ static void drop_incoming(struct change *change, struct worker *worker, bool wit
         if (!with_gone_sources && (instance_is_gone(instance) || instance->current.worker == NULL)) continue;
         instance_give_up(change, instance, why_it_waits(change, instance, "the target worker was lost"), false);
         bool is_keeper = with_gone_sources && instance_keeper(change->c, instance) == worker;
-        if (is_keeper) instance_place(change, instance, NULL);          /* its source may be back, with less */
+        /* Unassign the source too, because it could return with older state. */
+        if (is_keeper) instance_place(change, instance, NULL);
     }
 }
 
@@ -285,7 +292,7 @@ static void fail_waiting(struct change *change, struct worker *worker)
     LIST_EACH(node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
         if (instance->target.worker != NULL) continue;
-        const char *why = why_it_waits(change, instance, "its worker was lost, no other can take it now");
+        const char *why = why_it_waits(change, instance, "its worker was lost and no other worker is available");
         if (instance->status != INSTANCE_FAILED) instance_give_up(change, instance, why, false);
         instance->retry_at_ms = 0;
     }
@@ -295,10 +302,10 @@ static const char *loss_sentence(enum worker_reason cause)
 {
     switch (cause) {
     case WORKER_REASON_CLOSED: return "connection closed by peer";
-    case WORKER_REASON_PONG_TIMEOUT: return "connection silent";
+    case WORKER_REASON_PONG_TIMEOUT: return "connection timed out";
     case WORKER_REASON_HEARTBEAT_TIMEOUT: return "no heartbeat";
     case WORKER_REASON_OUT_OF_MEMORY: return "out of memory";
-    case WORKER_REASON_COORDINATOR_GONE: return "its coordinator is gone and it did not appear elsewhere";
+    case WORKER_REASON_COORDINATOR_GONE: return "its coordinator failed and it did not reconnect to another";
     case WORKER_REASON_NONE:
     case WORKER_REASON_DRAIN:
     case WORKER_REASON_DELETE:
@@ -338,7 +345,7 @@ int apply_worker_silent(struct change *change, const struct command_worker_silen
     struct worker *worker = control_worker(change->c, cmd->id);
     if (worker == NULL) return ERR_NOT_FOUND;
     if (worker_is_lost(worker) || worker->session != cmd->session || !worker_is_half_of_a_pair(worker)) return ERR_STALE;
-    tell(change, HISTORY_WORKER_SILENT, worker, "what lives twice goes on without it");
+    tell(change, HISTORY_WORKER_SILENT, worker, "pipelines with a standby continue without this worker");
     standby_leave_out(change, worker, cmd->seed);
     return 0;
 }
@@ -353,7 +360,7 @@ int apply_worker_settled(struct change *change, const struct command_worker_sett
         if (instance->target.waiting.error != NULL) instance_arrive(change, instance);
         else instance_place(change, instance, NULL);
     }
-    return 0;                                        /* the last one to leave made it unhealthy */
+    return 0; /* Removing the last instance marked the worker as unhealthy. */
 }
 
 int apply_worker_dead(struct change *change, const struct command_worker_dead *cmd)
@@ -362,7 +369,7 @@ int apply_worker_dead(struct change *change, const struct command_worker_dead *c
     if (worker == NULL) return ERR_NOT_FOUND;
     if (worker->status != WORKER_UNHEALTHY || worker->lost_at_ms != cmd->lost_at_ms) return ERR_STALE;
     worker_set_status(change, worker, WORKER_DEAD, worker->lost_cause);
-    tell(change, HISTORY_WORKER_DEAD, worker, "not heard of for too long");
+    tell(change, HISTORY_WORKER_DEAD, worker, "unreachable for too long");
     return 0;
 }
 
@@ -377,7 +384,7 @@ int apply_worker_draining(struct change *change, const struct command_worker_dra
     if (worker->drain != WORKER_REASON_DELETE) worker->drain = cmd->reason;
     worker->drain_deadline_ms = worker->drain == WORKER_REASON_DELETE ? 0 : cmd->deadline_ms;
     if (!worker_is_lost(worker)) show_connected(change, worker);
-    standby_end_all(change, worker, "its worker is drained", 0);
+    standby_end_all(change, worker, "its worker is being drained", 0);
     if (!was_asked) tell(change, HISTORY_WORKER_DRAINING, worker, worker_reason_name(cmd->reason));
     worker_check_empty(change, worker);
     return 0;

@@ -1,11 +1,12 @@
-/* The tables of all commands, made from command.def, and the one envelope around them. */
+/* Encodes and decodes commands, using field tables generated from command.def. */
 #include "coordinator/control/command.h"
 
 #include <stdlib.h>
 
 #include "common/base/mem.h"
 
-/* ---- one table per item and command; a function each, because only inside it the fields know their struct ---- */
+/* Each field table is wrapped in a function, so that a local `self` typedef can name its struct for the field
+ * macros. */
 #define TABLE_BEGIN(name) \
     static const struct fields *fields_##name(void) \
     { \
@@ -79,7 +80,7 @@ void command_free(struct command *cmd)
     free(cmd);
 }
 
-/* ---- coding ---- */
+/* ---- encoding and decoding ---- */
 
 void command_encode(const struct command *cmd, struct bytes_buffer *out)
 {

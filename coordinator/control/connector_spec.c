@@ -1,4 +1,4 @@
-/* The parameters of each type stand in common/base/connector_params.def. */
+/* Connector parsing and validation. The parameters of each type are defined in common/base/connector_params.def. */
 #include "coordinator/control/connector_spec.h"
 
 #include <ctype.h>
@@ -41,7 +41,7 @@ static int read_text(const struct json *body, const char *key, bool is_required,
     const struct json *value = json_get(body, key);
     if (value == NULL || json_is(value, JSON_NULL)) return is_required ? refuse(why, ERR_TYPE, key, "is missing") : 0;
     struct text text;
-    if (json_as_text(value, &text) != 0) return refuse(why, ERR_TYPE, key, "must be text");
+    if (json_as_text(value, &text) != 0) return refuse(why, ERR_TYPE, key, "must be a string");
     *out = mem_strndup(text.data, text.length);
     return 0;
 }
@@ -60,12 +60,12 @@ static int read_type(struct connector_spec *out, const struct json *body, struct
     int rc = read_text(body, "connector_type", true, why, &out->type);
     if (rc != 0 || is_known_type(out->type)) return rc;
     text_builder_clear(why);
-    text_append_format(why, "connector_type \"%.64s\" is unknown; known are", out->type);
+    text_append_format(why, "connector_type \"%.64s\" is unknown; valid types are", out->type);
     for (size_t i = 0; i < ARRAY_COUNT(types); i++) text_append_format(why, "%s %s", i == 0 ? "" : ",", types[i]);
     return ERR_INVALID;
 }
 
-/* Numbers and booleans are taken as their text. */
+/* Converts a string, number or boolean to a string. */
 static int value_as_text(const struct json *value, char **out)
 {
     struct text_builder text = { 0 };
@@ -73,7 +73,7 @@ static int value_as_text(const struct json *value, char **out)
     struct text plain;
     double number;
     if (json_as_text(value, &plain) == 0) text_append(&text, plain);
-    else if (json_as_f64(value, &number) == 0) json_put_f64(&w, number);            /* 1883.0 is the port 1883 */
+    else if (json_as_f64(value, &number) == 0) json_put_f64(&w, number); /* Writes 1883.0 as "1883". */
     else if (json_is(value, JSON_BOOL)) json_put_value(&w, value);
     else return ERR_TYPE;
     *out = text_builder_take(&text);
@@ -86,8 +86,8 @@ static int read_param(const struct json *item, struct label *out, struct text_bu
     out->key = mem_strdup(json_key(item));
     if (out->key[0] == '\0' || strlen(out->key) > LIMIT_CONNECTOR_NAME_BYTES_MAX)
         return refuse(why, ERR_INVALID, "params", "has a name that is empty or over 64 bytes");
-    if (value_as_text(item, &out->value) != 0) return refuse(why, ERR_TYPE, out->key, "must be text, a number or a boolean");
-    if (strlen(out->value) > LIMIT_CONNECTOR_PARAM_BYTES_MAX) return refuse(why, ERR_TOO_BIG, out->key, "is over 4 KiB");
+    if (value_as_text(item, &out->value) != 0) return refuse(why, ERR_TYPE, out->key, "must be a string, a number or a boolean");
+    if (strlen(out->value) > LIMIT_CONNECTOR_PARAM_BYTES_MAX) return refuse(why, ERR_TOO_BIG, out->key, "exceeds 4 KiB");
     return 0;
 }
 
@@ -108,7 +108,8 @@ static int read_params(struct connector_spec *out, const struct json *body, stru
     return 0;
 }
 
-/* What says where secrets are sent, and who can read them on the way: the first of them that differs, or NULL. */
+/* Returns the first changed parameter that affects where secrets are sent or how they are protected in transit, or
+ * NULL. */
 static const char *find_moved(const struct connector_spec *spec, const struct connector_spec *stored)
 {
     static const char *const names[] = { "host", "port", "url", "tls", "ca", "ca_file", "cert_file", "key_file", "client", "websocket" };
@@ -121,11 +122,12 @@ static const char *find_moved(const struct connector_spec *spec, const struct co
 static int refuse_moved(struct text_builder *why, const char *secret, const char *moved)
 {
     text_builder_clear(why);
-    text_append_format(why, "%s is \"***\": write it again, since %s changes and a stored secret is sent only where it was sent before", secret, moved);
+    text_append_format(why, "%s is \"***\", but %s has changed; enter the secret again, because stored secrets are not sent to a new destination", secret, moved);
     return ERR_INVALID;
 }
 
-/* A value as it is shown stands for the one that is stored, but not at another address: who may write connectors may not read their secrets. */
+/* Replaces masked values with the stored secrets. This is refused if the destination changes. Otherwise a user with
+ * write access could obtain a secret by redirecting the connector. */
 static int unmask(struct connector_spec *spec, const struct connector_spec *stored, struct text_builder *why)
 {
     const char *secret = NULL;
@@ -134,7 +136,7 @@ static int unmask(struct connector_spec *spec, const struct connector_spec *stor
         if (!connector_param_is_masked(text_of(param->value))) continue;
         const char *value = stored == NULL ? NULL : label_get(&stored->params, param->key);
         if (value == NULL || connector_param_is_masked(text_of(value)))
-            return refuse(why, ERR_INVALID, param->key, "is \"***\", but no value is stored that it could stand for");
+            return refuse(why, ERR_INVALID, param->key, "is \"***\", but there is no stored value to keep; enter the actual value");
         OWNED(text_builder) shown = { 0 };
         connector_param_append_shown(&shown, text_of(stored->type), text_of(param->key), text_of(value));
         if (!text_is(text_builder_view(&shown), param->value)) return refuse_moved(why, param->key, param->key);
@@ -155,7 +157,7 @@ static int check_param(const char *type, const struct label *param, struct text_
         text_append_format(why, "params.%s must be %s", param->key, problem != NULL ? problem : rule->expected);
     } else {
         struct nearest nearest = connector_rule_nearest(text_of(type), text_of(param->key));
-        text_append_format(why, "params.%s is no parameter of %s connectors", param->key, type);
+        text_append_format(why, "params.%s is not a parameter of %s connectors", param->key, type);
         nearest_append(&nearest, "", why);
     }
     return ERR_INVALID;
@@ -194,7 +196,7 @@ static int read_body(struct connector_spec *out, const struct json *body, const 
     if (rc == 0) rc = check_params(out, why);
     if (rc == 0) rc = read_text(body, "description", false, why, &out->description);
     if (rc == 0 && out->description != NULL && strlen(out->description) > LIMIT_CONNECTOR_PARAM_BYTES_MAX)
-        rc = refuse(why, ERR_TOO_BIG, "description", "is over 4 KiB");
+        rc = refuse(why, ERR_TOO_BIG, "description", "exceeds 4 KiB");
     return rc;
 }
 
@@ -208,7 +210,7 @@ int connector_spec_parse(struct connector_spec *out, const struct json *body, co
     return rc;
 }
 
-/* ---- the rest ---- */
+/* ---- writing, comparing and freeing ---- */
 
 const struct fields *connector_spec_fields(void)
 {

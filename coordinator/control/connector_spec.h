@@ -1,22 +1,26 @@
-/* Connectors as the API takes them: types and their parameters (section 2.3 of docs/api.md), validation, secrets. */
+/* Parses, validates and writes connector definitions for the API, and masks their secrets. */
 #pragma once
 
 #include "common/json/value.h"
 #include "coordinator/control/spec.h"
 
-struct connector_spec {       /* owned; connector_spec_free. The part of a connector that the user writes */
+struct connector_spec { /* The user-supplied part of a connector. Free it with connector_spec_free. */
     char *name;
     char *type;               /* "mqtt", "http", "file", "console" */
-    struct label_list params; /* sorted; values as text */
-    char *description;        /* NULL: none */
+    struct label_list params; /* Sorted by key. All values are strings. */
+    char *description; /* May be NULL. */
 };
 
-/* `path_name`: the name in the URL of a PUT (it counts), or NULL. `stored`: what is replaced, or NULL; "***" for a secret keeps
- * its value and is refused without one. The caller owns what *out holds. `why` gets one sentence:
- * ERR_TYPE (400 invalid_request), ERR_INVALID and ERR_TOO_BIG (400 connector_validation). */
+/* Parses a request body into *out, which the caller owns. `path_name` is the name from the URL of a PUT and overrides
+ * the body. `stored` is the definition being replaced. Both may be NULL. A secret given as "***" keeps its stored
+ * value, and is rejected if there is none.
+ *
+ * On failure, sets *why and returns ERR_TYPE (400 invalid_request), or ERR_INVALID or ERR_TOO_BIG (400
+ * connector_validation). */
 MUST_CHECK int connector_spec_parse(struct connector_spec *out, const struct json *body, const char *path_name,
                                     const struct connector_spec *stored, struct text_builder *why);
-/* Writes the object; secrets as "***" unless `with_secrets` (only for the worker that runs it). */
+/* Writes the connector as a JSON object. Secrets appear as "***" unless `with_secrets` is set. Set it only when sending
+ * to a worker that uses the connector. */
 void connector_spec_write(struct json_writer *w, const struct connector_spec *spec, bool with_secrets);
 bool connector_spec_equal(const struct connector_spec *a, const struct connector_spec *b);
 void connector_spec_free(struct connector_spec *spec);

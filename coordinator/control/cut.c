@@ -1,8 +1,10 @@
-/* Another number of replicas for a pipeline that remembers by its partition key (docs/adr/0014). Its rollout changes nothing of how events are shared out:
- * all replicas, old and new, go by the number of before and look out for a marker. So it can be taken back at no cost. When it is over and all of them
- * run, they get new epochs at once: each stops at the marker, and goes on with its share of what all remembered there. Only then those that leave may drain.
+/* Changes the replica count of a partitioned stateful pipeline without losing state (docs/adr/0014).
  *
- * The first replica, which is always there, keeps the record for all. */
+ * During the rollout, all old and new replicas still partition events by the old count and watch for the rescale
+ * barrier, so a rollback loses nothing. Once all of them are running, they get new epochs together. Each replica stops
+ * at the barrier and resumes with its share of the combined state. Only then may removed replicas drain.
+ *
+ * The rescale record is stored in replica 0, which always exists. */
 #include <string.h>
 
 #include "coordinator/control/machine.h"
@@ -19,7 +21,7 @@ struct instance *instance_sibling(const struct instance *instance, uint32_t repl
     return NULL;
 }
 
-/* Behind the highest of their numbers. */
+/* Returns the pipeline's highest replica number plus one. */
 static uint32_t siblings_end(const struct instance *first)
 {
     uint32_t end = 0;
@@ -30,7 +32,7 @@ static uint32_t siblings_end(const struct instance *first)
     return end;
 }
 
-/* NULL: there is none, or it has given up its subscriptions. */
+/* Returns the given replica, or NULL if it does not exist or has unsubscribed. */
 static struct instance *subscriber(const struct instance *first, uint32_t replica)
 {
     struct instance *instance = instance_sibling(first, replica);
@@ -80,11 +82,13 @@ void cut_plan(struct change *change, struct group *group)
             bool is_cut = cut_can_lead_to(first, next);
             first->cut = is_cut ? (struct cut_record){ .phase = RUN_CUT_AHEAD, .id = change->index, .from = now, .to = now } : (struct cut_record){ 0 };
         }
-        if (first->cut.phase == RUN_CUT_AHEAD) renew_from(change, first, next->replicas);          /* those that leave have no turn in the rollout */
+        /* The rollout skips replicas that are being removed, so reassign them here. */
+        if (first->cut.phase == RUN_CUT_AHEAD) renew_from(change, first, next->replicas);
     }
 }
 
-/* One that leaves and cannot run is not waited for: the others say that its state is lost. */
+/* True if all replicas are running. A replica that is being removed and cannot run is ignored. The other replicas then
+ * report its state as lost. */
 static bool all_run(const struct instance *first, uint32_t staying)
 {
     for (uint32_t i = 0, end = siblings_end(first); i < end; i++) {

@@ -1,13 +1,15 @@
-/* A replica that its pipeline no longer has (a smaller number of replicas) still has a session at the broker, with inputs that are
- * nobody else's. So it ends in two steps: once the update is complete it is told to give up its subscriptions (instance.roll is
- * draining) and works off what is left; when its worker says that nothing is, it goes. Until then it is an instance like any other:
- * it moves, fails over and counts as room. An update that is not complete may be taken back, with all replicas of before: until then
- * one that is done stays in its group, stopped and on no worker. */
+/* Removes replicas after a scale-down. A removed replica's broker session may hold inputs that no other replica
+ * receives. Once the update completes, the replica therefore unsubscribes (ROLL_DRAINING) and processes those inputs.
+ * It is deleted when its worker reports that it has drained. Until then it can move and fail over, and it counts
+ * against the worker's capacity.
+ *
+ * A replica that drains during a rollout stays in its group, stopped and unassigned, because a rollback would need
+ * it. */
 #include <stdlib.h>
 
 #include "coordinator/control/machine.h"
 
-#define FAILURES_MAX 5u                /* in a row, with pauses between them: then its session is given up */
+#define FAILURES_MAX 5u /* The broker session is abandoned after this many consecutive failures. */
 
 static void take_out(struct change *change, struct instance *instance, const char *why)
 {
@@ -15,7 +17,7 @@ static void take_out(struct change *change, struct instance *instance, const cha
     uint32_t count = 0;
     if (group->rollout.state == ROLLOUT_ROLLING) {
         instance_unplace(change, instance, INSTANCE_STOPPED, why);
-        instance->has_run = false;                     /* its broker sessions have ended */
+        instance->has_run = false; /* The replica's broker sessions no longer exist. */
         return;
     }
     for (uint32_t i = 0; i < group->instances.count; i++)
@@ -36,7 +38,8 @@ void draining_begin(struct change *change, struct instance *instance)
 
 bool draining_ended(struct change *change, struct instance *instance)
 {
-    if (instance->has_left && instance->roll == ROLL_STARTED) rollout_running(change, instance);       /* nobody heard that it had left */
+    /* The report that would have completed this rollout step was missed. */
+    if (instance->has_left && instance->roll == ROLL_STARTED) rollout_running(change, instance);
     if (instance->roll != ROLL_DRAINING) return false;
     take_out(change, instance, "no longer part of its group");
     return true;

@@ -1,11 +1,11 @@
-/* One walk over a table per operation; a list recurses into the table of its items. */
+/* Writes, reads, copies and frees structs by iterating over their field tables. Lists are handled recursively. */
 #include "coordinator/control/fields.h"
 
 #include <stdlib.h>
 
 #include "common/base/mem.h"
 
-struct item_list {            /* the layout of every FIELD_LIST */
+struct item_list { /* The common layout of all FIELD_LIST fields. */
     void *items;
     uint32_t count;
 };
@@ -142,7 +142,7 @@ static int read_list(const struct json *value, const struct fields *fields, stru
     for (const struct json *item = json_first(value); item != NULL; item = json_next(item)) {
         if (!json_is(item, JSON_OBJECT)) return ERR_TYPE;
         void *base = (char *)out->items + out->count * fields->size_bytes;
-        out->count++;                                                    /* before reading: what is half read is freed too */
+        out->count++; /* Count the item first, so that it is freed if reading fails partway. */
         int rc = fields_read(item, fields, base, arena);
         if (rc != 0) return rc;
     }
@@ -183,7 +183,8 @@ static int read_field(const struct json *value, const struct field *field, void 
     UNREACHABLE();
 }
 
-/* Members come in table order from our own writer: the search for the field starts where the last one was found. */
+/* Finds a field by name. The search starts after the previous match because fields_write emits fields in table
+ * order. */
 static const struct field *find_field(const struct fields *fields, const char *name, uint32_t *hint)
 {
     for (uint32_t i = 0; i < fields->count; i++) {

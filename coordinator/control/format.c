@@ -1,5 +1,5 @@
-/* The format only increases, so the first negotiated format in a log is its oldest. If the members never negotiated a
- * format, the formats that they announced decide. */
+/* Detects obsolete formats in stored data. The format only increases, so the first negotiated format in a log is its
+ * oldest. If no format was ever negotiated, the formats that the members announced are used. */
 #include "coordinator/control/format.h"
 
 #include "common/json/value.h"

@@ -1,13 +1,13 @@
-/* A planned move away from a worker that still runs the instance. Taking the broker session over would cut the old owner with
- * inputs in flight, and those would be handled twice. So the new owner first gets ready without connecting, then the old one is
- * told to stop; it finishes and acknowledges what it read and says so, and only then the new one may connect.
+/* The state machine for a planned move of a running instance. Taking over the broker session directly would disconnect
+ * the source with inputs in flight, and those would be processed twice. Instead, the target prepares without
+ * connecting. The source then stops, acknowledges its inputs and reports back. Only then does the target connect.
  *
- * All of it is state: who leads next goes on where the last one stopped. What the source does not say in time, the planner says for
- * it, and the takeover by the broker is the fence, as in a failover. */
+ * The phase is replicated, so a new leader can resume the move. If the source does not report in time, the planner
+ * treats it as stopped. The broker's session takeover then fences it, as in a failover. */
 #include "coordinator/control/machine.h"
 
 static const enum handover next_phases[][HANDOVER_EVENTS] = {
-    /*                        a target is assigned   it is ready          the source is gone   the move is given up  another assignment counts */
+    /* Rows are phases. Columns are the events BEGINS, IS_PREPARED, SOURCE_GONE, ABORTED and OVER. */
     [HANDOVER_NONE]      = { HANDOVER_PREPARING,    HANDOVER_NONE,       HANDOVER_GONE,       HANDOVER_NONE,        HANDOVER_NONE },
     [HANDOVER_PREPARING] = { HANDOVER_PREPARING,    HANDOVER_STOPPING,   HANDOVER_GONE,       HANDOVER_NONE,        HANDOVER_NONE },
     [HANDOVER_STOPPING]  = { HANDOVER_STOPPING,     HANDOVER_STOPPING,   HANDOVER_RELEASED,   HANDOVER_NONE,        HANDOVER_NONE },
@@ -23,7 +23,7 @@ void handover_step(struct change *change, struct instance *instance, enum handov
     instance->handover_at_ms = phase == HANDOVER_NONE || phase == HANDOVER_GONE ? 0 : change->cmd->at_ms;
     if (phase == HANDOVER_RELEASED && instance->target_follows)
         standby_has_taken_over(instance, instance->target.worker, instance->target.epoch);
-    if (event >= HANDOVER_GIVEN_UP) return;                /* what follows tells the workers */
+    if (event >= HANDOVER_GIVEN_UP) return; /* For these events, the caller notifies the workers. */
     if (instance->current.worker != NULL) instance->current.worker->desired_index = change->index;
     if (instance->target.worker != NULL) instance->target.worker->desired_index = change->index;
     if (phase == HANDOVER_STOPPING && instance->migration != NULL) instance->migration->status = MIGRATION_SWITCHING;

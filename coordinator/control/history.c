@@ -1,4 +1,5 @@
-/* What happened, as a ring: every event comes from apply, so all coordinators tell the same story. */
+/* The cluster's event history, stored in a ring buffer. Events are added only during apply, so all coordinators have
+ * the same history. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
@@ -86,7 +87,7 @@ void history_add_trouble(struct change *change, enum history_kind kind, struct i
     mem_replace(&instance->told, why);
 }
 
-/* ---- a failover in figures. Sorted: the order of maps is not the same on all coordinators ---- */
+/* ---- failover statistics (sorted, because map order can differ between coordinators) ---- */
 static int compare_ms(const void *a, const void *b)
 {
     uint64_t x = *(const uint64_t *)a, y = *(const uint64_t *)b;
@@ -116,7 +117,8 @@ static void put_waiting(struct json_writer *w, const struct instance **waiting, 
 
 void history_put_failover(struct json_writer *w, const struct control *c, const struct worker *lost)
 {
-    struct map moves = { 0 };            /* pipeline id -> a move away from it that has ended since; one that succeeded, if there is one */
+    /* Maps each pipeline id to a finished migration off the lost worker, preferring a successful one. */
+    struct map moves = { 0 };
     MAP_EACH(entry, &c->migrations) {
         struct migration *move = entry->value;
         if (move->finished_at_ms < lost->lost_at_ms || !text_is(text_of(move->source_worker), lost->id)) continue;

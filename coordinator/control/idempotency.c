@@ -1,4 +1,4 @@
-/* The records live in a map and in two lists: by age, to forget the oldest; by answer, to drop the oldest bodies. */
+/* Stores idempotency records in a map. Two lists give the eviction order, one for keys and one for response bodies. */
 #include "coordinator/control/idempotency.h"
 
 #include <stdlib.h>
@@ -6,7 +6,7 @@
 #include "common/base/mem.h"
 #include "coordinator/control/machine.h"
 
-/* ---- looking up ---- */
+/* ---- lookup ---- */
 
 static void append_id(struct text_builder *out, const char *actor, const char *key)
 {
@@ -22,7 +22,7 @@ static struct idempotency_record *find(const struct control *c, const char *acto
     return request;
 }
 
-/* A clock that was set back makes nothing expire. */
+/* Records do not expire if the clock moves backwards. */
 static bool is_expired(const struct control *c, const struct idempotency_record *request, uint64_t now_ms)
 {
     return now_ms > request->at_ms && now_ms - request->at_ms >= c->retention.requests_ms;
@@ -34,7 +34,7 @@ const struct idempotency_record *control_request(const struct control *c, const 
     return request == NULL || is_expired(c, request, now_ms) ? NULL : request;
 }
 
-/* ---- bodies ---- */
+/* ---- response bodies ---- */
 
 static void drop_body(struct control *c, struct idempotency_record *request)
 {
@@ -52,7 +52,7 @@ static void count_body(struct control *c, struct idempotency_record *request)
         drop_body(c, container_of(c->requests_with_body.next, struct idempotency_record, with_body));
 }
 
-/* ---- coming and going ---- */
+/* ---- insertion and eviction ---- */
 
 static void free_request(struct idempotency_record *request)
 {
@@ -137,7 +137,7 @@ void idempotency_claim(struct change *change)
     if (claim->key != NULL) remember(change, claim->key, claim->hash, claim->subject);
 }
 
-/* Status 0: only that it has begun, for an effect that is no command. */
+/* Status 0 only marks the request as started. It is used for requests whose effect is not a replicated command. */
 int apply_request_kept(struct change *change, const struct command_request_kept *cmd)
 {
     if (cmd->key == NULL) return ERR_INVALID;
@@ -174,7 +174,8 @@ const struct fields *request_fields(void)
     return &table;
 }
 
-/* Requests are written by age; this puts the body where it was: nearly always at the end. */
+/* Inserts a restored record into the body list in response order. Snapshots list records by age, so the position is
+ * almost always at the end. */
 static void restore_body(struct control *c, struct idempotency_record *request)
 {
     struct list *after = c->requests_with_body.previous;

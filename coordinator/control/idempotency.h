@@ -1,32 +1,32 @@
-/* Requests that carried an idempotency key: what they did and what was answered, so that a repetition gets the first answer and
- * no second effect, on any coordinator, in any term.
+/* Records requests that carry an idempotency key. A retry on any coordinator gets the original response and has no
+ * further effect. Loop thread only.
  *
- * The key travels inside the command that has the effect (command.claim): both are applied, or neither. The answer follows in a
- * REQUEST_KEPT of its own once it is known, and is sent only when that is applied. Whoever finds a key without an answer (the
- * leader died in between) derives it from `subject`, the object that the effect made or changed.
+ * The key is part of the command that performs the request (command.claim), so both are applied atomically. A second
+ * command stores the response, which is sent only after that command is applied. If the leader dies in between, the
+ * response is rebuilt from `subject`.
  *
- * Bounds: the newest LIMIT_IDEMPOTENCY_KEYS_MAX keys of the last LIMIT_IDEMPOTENCY_KEPT_MS; answers up to
- * LIMIT_IDEMPOTENCY_BODY_BYTES_MAX each and LIMIT_IDEMPOTENCY_BYTES_MAX together. Beyond that the oldest bodies go first, but the
- * key stays: the answer is derived again, the effect is not repeated. Apply has the figures from control.retention. */
+ * The newest LIMIT_IDEMPOTENCY_KEYS_MAX keys are retained for a limited time. Response bodies are limited to
+ * LIMIT_IDEMPOTENCY_BODY_BYTES_MAX each and LIMIT_IDEMPOTENCY_BYTES_MAX in total. The oldest bodies are evicted first,
+ * but their keys remain and the response is rebuilt. Apply reads its limits from control.retention. */
 #pragma once
 
 #include "coordinator/control/state.h"
 
 struct idempotency_record {
-    char *actor;                       /* each actor has keys of its own */
+    char *actor; /* Keys are scoped per actor. */
     char *key;
-    uint64_t hash;                     /* of path and body */
-    uint64_t at_ms;                    /* of the command that made it known */
-    char *subject;                     /* what the effect touched; NULL: there was none */
-    uint32_t status;                   /* of the answer; 0: not known yet */
-    char *body;                        /* NULL: not known yet, too large, or dropped */
-    char *etag;                        /* headers of the answer; NULL: none */
+    uint64_t hash; /* Hash of the request path and body. */
+    uint64_t at_ms; /* Timestamp of the command that created this record. */
+    char *subject; /* The object that the request created or changed, or NULL. */
+    uint32_t status; /* HTTP status of the response, or 0 if not stored yet. */
+    char *body; /* NULL if the body is not stored yet, was too large or was evicted. */
+    char *etag; /* `etag` and `location` are optional response headers. */
     char *location;
-    uint64_t answered_index;           /* orders with_body */
-    struct list by_age;                /* in control.requests_by_age, oldest first */
-    struct list with_body;             /* in control.requests_with_body, first answered first */
+    uint64_t answered_index; /* Raft index at which the response was stored. */
+    struct list by_age; /* Node in control.requests_by_age, oldest first. */
+    struct list with_body; /* Node in control.requests_with_body, oldest response first. */
 };
 
-/* NULL: unknown, or older than it is kept. */
+/* Returns the record for a key, or NULL if it is unknown or expired. The pointer is valid until the next apply. */
 const struct idempotency_record *control_request(const struct control *c, const char *actor, const char *key, uint64_t now_ms);
 const struct fields *request_fields(void);

@@ -1,5 +1,5 @@
-/* Where an instance is, where it goes, and what follows from that: lists and counts of workers, status counts of groups, the
- * planner's list, desired_index. Every change of these goes through here. */
+/* Changes the assignments and status of an instance. All such changes go through this file, which keeps the workers'
+ * lists, the groups' status counts, control.attention and desired_index consistent. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
@@ -144,7 +144,7 @@ static bool makes_record(enum move_reason reason)
     return reason != MOVE_RETRY && reason != MOVE_DEPLOY;
 }
 
-/* Nothing of it runs elsewhere that would have to hand over. */
+/* True if the instance can be assigned without a handover from another worker. */
 static bool is_direct(const struct instance *instance, const struct worker *target, enum move_reason reason)
 {
     if (instance->current.worker == target) return true;
@@ -161,7 +161,8 @@ void instance_end_move(struct change *change, struct instance *instance, const c
 static void assign_directly(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch)
 {
     bool goes_on = instance->current.is_running && instance->current.worker == target && !instance_is_gone(instance);
-    instance->current.is_running = goes_on;           /* until its worker can replace what it runs */
+    /* In place, the previous program keeps running until the worker replaces it. */
+    instance->current.is_running = goes_on;
     instance_end_move(change, instance, "replaced by a new assignment");
     instance->current.epoch = epoch;
     instance->current.seq = 0;
@@ -183,14 +184,15 @@ static void start_move(struct change *change, struct instance *instance, struct 
     instance_aim(change, instance, target, epoch);
     handover_step(change, instance, HANDOVER_BEGINS);
     if (instance->current.worker != NULL) touch(change, instance->current.worker);
-    bool is_trial = reason == MOVE_CONNECTOR_FAILURE && !instance_is_gone(instance);       /* it waits, and moves only if that helps */
+    /* A probe is not shown as migrating, because the instance moves only if the target can connect. */
+    bool is_trial = reason == MOVE_CONNECTOR_FAILURE && !instance_is_gone(instance);
     instance_set_status(change, instance, is_trial ? INSTANCE_DEPLOYING : INSTANCE_MIGRATING, NULL);
     if (instance->migration != NULL) migration_retarget(change, instance);
     else if (makes_record(reason)) migration_open(change, instance, migration_id, reason);
     else if (instance->failures == 0) history_add_instance(change, HISTORY_PLACEMENT_ASSIGNED, instance, move_reason_name(reason));
 }
 
-/* ---- who may have what it remembers ---- */
+/* ---- later owners that may have fetched the state ---- */
 void instance_forget_heirs(struct instance *instance, uint64_t until_epoch)
 {
     uint32_t gone = 0;
@@ -206,7 +208,7 @@ static void add_heir(const struct control *c, struct instance *instance, const s
     instance->heirs.items[instance->heirs.count++] = (struct heir){ .worker = mem_strdup(worker->id), .epoch = epoch };
 }
 
-/* A standby had the last one. */
+/* Allocates a new epoch. This drops any standby, whose epoch would no longer be the highest. */
 static uint64_t next_epoch(struct change *change, struct instance *instance)
 {
     standby_end(change, instance, NULL, false);
@@ -252,8 +254,9 @@ static bool fits_its_worker(const struct instance *instance)
     return labels_match(&instance->current.worker->labels, &instance_spec(instance)->worker_selector);
 }
 
-/* The target of an update is given up. Its worker runs what was before, and goes on with that until another place is found if it may not run
- * the new program itself; at a new epoch if it was told to stop. */
+/* Handles an aborted move that was part of an update. The update is retried on the current worker if its labels match.
+ * Otherwise that worker runs the previous program until another target is found, at a new epoch if it had been
+ * stopped. */
 static void return_from_update(struct change *change, struct instance *instance, bool was_stopped)
 {
     if (fits_its_worker(instance)) {
@@ -291,7 +294,8 @@ void instance_give_up(struct change *change, struct instance *instance, const ch
         return;
     }
     if (can_reverse) {
-        struct waiting waiting = instance->current.waiting;      /* it goes back to that: who else waits for the same need not try as well */
+        /* Preserve the wait record, so that other instances waiting for this connector do not repeat the probe. */
+        struct waiting waiting = instance->current.waiting;
         instance->current.waiting = (struct waiting){ 0 };
         instance_assign(change, instance, instance->current.worker, MOVE_RETRY, NULL);
         instance->current.waiting = waiting;
@@ -302,7 +306,8 @@ void instance_give_up(struct change *change, struct instance *instance, const ch
         rollout_go_on(change, instance);
         return;
     }
-    instance->current.is_running = instance_former(instance) != NULL;         /* it is to begin with that */
+    /* Keep the flag set if the retry must start with the previous program. */
+    instance->current.is_running = instance_former(instance) != NULL;
     instance_set_status(change, instance, INSTANCE_FAILED, error);
     history_add_trouble(change, HISTORY_PLACEMENT_FAILED, instance, error);
 }
@@ -324,7 +329,7 @@ void instance_take_over(struct change *change, struct instance *instance, const 
 {
     instance->current.epoch = instance->target.epoch;
     instance->current.seq = instance->target.seq;
-    instance->current.is_running = false;             /* the caller knows whether it does */
+    instance->current.is_running = false; /* The caller sets this if the target is running. */
     forget_source_program(instance);
     handover_step(change, instance, HANDOVER_OVER);
     migration_end(change, instance, error);
@@ -339,7 +344,8 @@ void instance_arrive(struct change *change, struct instance *instance)
     waiting_end(&instance->current.waiting);
     instance->current.waiting = waiting;
     instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
-    instance_place(change, instance, target);         /* before it leaves `incoming`: a draining target is not empty in between */
+    /* Place the instance before clearing the target, so that a draining worker never appears empty. */
+    instance_place(change, instance, target);
     instance_aim(change, instance, NULL, 0);
 }
 
@@ -353,14 +359,15 @@ void instance_unplace(struct change *change, struct instance *instance, enum ins
     instance_set_status(change, instance, status, NULL);
 }
 
-/* Its worker was told something else than what it was to run since, and that is what it shall run by now. */
+/* True if the older program assigned to the current worker has become the desired program again. */
 static bool runs_as_told(const struct instance *instance)
 {
     return instance->current.program != NULL && !worker_is_lost(instance->current.worker) &&
            program_views_same(program_view_of(instance->current.program), instance_program(instance));
 }
 
-/* The group returned to what the source of its move has run all the time, or has tried to. */
+/* True if a rollback restored the program that the source of a move is still running or starting, so no restart is
+ * needed. */
 static bool may_go_on(const struct instance *instance)
 {
     bool is_at_it = instance->current.is_running || instance->current.waiting.error != NULL;
@@ -371,8 +378,9 @@ static void go_on(struct change *change, struct instance *instance)
     instance->version = instance->current.program->version;
     forget_source_program(instance);
     handover_step(change, instance, HANDOVER_GIVEN_UP);
-    instance_end_move(change, instance, "its group returned to what it runs");
-    if (instance->current.is_running) program_list_free(&instance->previous);     /* nothing else has subscribed */
+    instance_end_move(change, instance, "the group was rolled back to the running version");
+    /* No other program has subscribed in the meantime. */
+    if (instance->current.is_running) program_list_free(&instance->previous);
     instance_set_status(change, instance, instance_source_status(instance), NULL);
 }
 
@@ -383,22 +391,23 @@ void instance_drop_update(struct change *change, struct instance *instance)
     if (runs_as_told(instance)) forget_source_program(instance);
     if (handover_is_told_to_stop(instance)) return;
     handover_step(change, instance, HANDOVER_GIVEN_UP);
-    instance_end_move(change, instance, "its update waits for a connector, and what ran before goes on");
+    instance_end_move(change, instance, "the update is waiting for a connector; the previous version keeps running");
     if (!is_at_worker) return;
     instance_set_status(change, instance, instance->current.program == NULL ? instance_source_status(instance) : INSTANCE_DEPLOYING, NULL);
 }
 
-/* Nobody can take it now. Its worker goes on with what it runs; a lost one may return with that, and shall not resume it. */
+/* Handles an update for which no worker is available. A live worker keeps running the previous program. A lost worker
+ * must not resume that program if it returns. */
 static void await_target(struct change *change, struct instance *instance)
 {
-    static const char why[] = "what it shall run now does not fit where it was going";
+    static const char why[] = "the new version cannot run on the selected worker";
     if (instance->current.worker != NULL && worker_is_lost(instance->current.worker)) handover_step(change, instance, HANDOVER_SOURCE_GONE);
     if (instance->target.worker != NULL) instance_give_up(change, instance, why, false);
     else if (instance_awaits_target(instance)) instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
     else if (instance->current.worker == NULL || !worker_is_lost(instance->current.worker)) instance_unplace(change, instance, INSTANCE_DEPLOYING, why);
 }
 
-/* The plan of its update chose the worker that it names. */
+/* True if the pipeline's worker_affinity names `preferred`. */
 static bool is_drawn_to(const struct instance *instance, const struct worker *preferred)
 {
     const char *affinity = instance_spec(instance)->worker_affinity;

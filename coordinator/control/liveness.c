@@ -1,12 +1,13 @@
-/* Facts go in, one verdict per worker comes out. Sessions are keyed by their number: two coordinators may both believe for a
- * moment that they hold the newest session of a worker, and only the state says which one counts. */
+/* Decides from session events and gossip whether a worker is lost. Records are keyed by session, not by worker, because
+ * two coordinators can briefly hold sessions of the same worker. The replicated state determines which one is
+ * current. */
 #include "coordinator/control/liveness.h"
 
 #include <stdlib.h>
 
 #include "common/base/mem.h"
 
-#define FORGET_MS 60000u      /* sessions that no worker names any more */
+#define FORGET_MS 60000u /* Retention time for sessions that no worker references. */
 
 static struct text key_of(const uint64_t *session)
 {
@@ -67,13 +68,14 @@ static void set_holding(struct liveness_session *s, enum liveness_holding holdin
     s->holding = holding;
 }
 
-/* ---- facts about sessions ---- */
+/* ---- session events ---- */
 
 void liveness_opened(struct liveness *l, const char *worker_id, uint64_t session, uint32_t node, enum worker_transport transport,
                      uint64_t now_ms)
 {
     struct liveness_session *s = find_or_add(l, worker_id, session, node, now_ms);
-    if (s->holding == LIVENESS_CLOSED) return;             /* "opened" came after "closed": numbers are never used twice */
+    /* Session numbers are never reused, so this event arrived out of order. */
+    if (s->holding == LIVENESS_CLOSED) return;
     s->node = node;
     s->transport = transport;
     s->heard_ms = now_ms;
@@ -174,7 +176,7 @@ enum worker_reason liveness_own_overdue(const struct liveness *l, uint64_t sessi
     return s == NULL || s->holding != LIVENESS_HELD || s->node != l->options.self ? WORKER_REASON_NONE : overdue(l, s, now_ms);
 }
 
-/* ---- facts about coordinators ---- */
+/* ---- coordinator events ---- */
 
 static bool is_other_node(const struct liveness *l, uint32_t node)
 {
@@ -226,7 +228,7 @@ bool liveness_node_is_gone(const struct liveness *l, uint32_t node)
     return is_other_node(l, node) && l->nodes[node].gone_ms != 0;
 }
 
-/* ---- for the planner ---- */
+/* ---- planner interface ---- */
 
 void liveness_reset(struct liveness *l, uint64_t now_ms)
 {
@@ -280,9 +282,11 @@ enum worker_reason liveness_verdict(const struct liveness *l, const struct worke
     if (s->process_gone_ms > s->heartbeat_ms && !is_connected) return WORKER_REASON_CLOSED;
     if (s->node == l->options.self && s->holding == LIVENESS_HELD) return overdue(l, s, now_ms);
     uint64_t since_ms = later(l->leader_since_ms, s->since_ms);
-    if (liveness_node_is_gone(l, s->node)) since_ms = later(since_ms, l->nodes[s->node].gone_ms);      /* it may be back, and just have said so */
+    /* Use the later time, because the coordinator may have returned and just opened this session. */
+    if (liveness_node_is_gone(l, s->node)) since_ms = later(since_ms, l->nodes[s->node].gone_ms);
     else if (s->holding == LIVENESS_HELD) {
-        /* Its holder would have told us; the margin is for the way of the gossip. */
+        /* The coordinator that holds the session normally reports the timeout. This fallback adds a margin for gossip
+         * delay. */
         uint64_t limit_ms = (uint64_t)l->options.heartbeat_timeout_ms + l->options.node_silence_ms;
         return is_over(now_ms, s->heartbeat_ms, limit_ms) ? WORKER_REASON_HEARTBEAT_TIMEOUT : WORKER_REASON_NONE;
     }

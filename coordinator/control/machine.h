@@ -1,9 +1,9 @@
-/* Inside of apply: the few primitive changes that all commands are made of. Nobody but the apply_*.c files includes this. */
+/* The state changes from which command handlers are built. Private to coordinator/control. */
 #pragma once
 
 #include "coordinator/control/apply.h"
 
-struct change {               /* one apply */
+struct change { /* Context for applying one command. */
     struct control *c;
     uint64_t index;
     const struct command *cmd;
@@ -15,162 +15,195 @@ struct change {               /* one apply */
 bool is_at_limit(size_t count, uint32_t count_max);
 
 /* ---- history.c ---- */
-struct history_event *history_append(struct control *c);          /* a slot behind the newest event; it owns nothing */
-/* Copies all. `detail` is the text of a JSON object, NULL: {}. */
+/* Appends a slot for the caller to fill. The slot owns no memory. */
+struct history_event *history_append(struct control *c);
+/* Adds a history event and copies all strings. `detail` is a serialized JSON object, or NULL for {}. */
 void history_add(struct change *change, enum history_kind kind, enum subject_type type, const char *subject_id, const char *why,
                  const char *detail);
 void history_add_instance(struct change *change, enum history_kind kind, const struct instance *instance, const char *why);
-/* It does not run: told once, until it runs or has another trouble. What is tried again meanwhile (instance.failures) is not told either. */
+/* Adds an event that explains why an instance is not running. Repeats of the same error are suppressed until the
+ * instance runs again. */
 void history_add_trouble(struct change *change, enum history_kind kind, struct instance *instance, const char *why);
-/* What became of the pipelines of a lost worker, into the object that is open. */
+/* Writes the failover statistics of a lost worker into the open JSON object. */
 void history_put_failover(struct json_writer *w, const struct control *c, const struct worker *lost);
 
 /* ---- migration.c ---- */
 void migration_open(struct change *change, struct instance *instance, const char *id, enum move_reason reason);
 void migration_retarget(struct change *change, struct instance *instance);
-/* `error` NULL: completed. Ends the instance's open record, if there is one. */
+/* Closes the instance's migration record, if any. A NULL `error` means success. */
 void migration_end(struct change *change, struct instance *instance, const char *error);
 void migration_prune(struct control *c, uint64_t finished_before_ms);
 void migration_free(struct migration *migration);
 
 /* ---- instance.c ---- */
 struct instance *instance_new(struct change *change, struct group *group, uint32_t pipeline, uint32_t replica, const char *pipeline_id);
-void instance_remove(struct change *change, struct instance *instance, const char *why);      /* not from group->instances */
+/* Unlinks and frees an instance. The caller must remove it from group->instances. */
+void instance_remove(struct change *change, struct instance *instance, const char *why);
 void instance_delete(struct instance *instance);
-void instance_rename(struct instance *instance);                                  /* after its spec changed */
-bool status_needs_attention(enum instance_status status);            /* of the planner */
+void instance_rename(struct instance *instance); /* Recomputes the name after a spec change. */
+/* True if the planner must check instances with this status. */
+bool status_needs_attention(enum instance_status status);
 void instance_set_status(struct change *change, struct instance *instance, enum instance_status status, const char *error);
-void instance_place(struct change *change, struct instance *instance, struct worker *worker);         /* NULL: unplaced */
-void instance_aim(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch);   /* NULL, 0: no move */
+/* Sets the current worker. NULL unassigns the instance. */
+void instance_place(struct change *change, struct instance *instance, struct worker *worker);
+/* Sets the target of a move. Pass NULL and 0 to clear it. */
+void instance_aim(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch);
 void instance_forget_heirs(struct instance *instance, uint64_t until_epoch);
 void instance_assign(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason,
                      const char *migration_id);
-/* The running move is over without success. `counts`: as a failure, with back-off. */
+/* Aborts the current move or start attempt. The instance falls back to its source or standby if possible, and fails
+ * otherwise. With `is_failure`, the next attempt is delayed by backoff. */
 void instance_give_up(struct change *change, struct instance *instance, const char *error, bool counts);
-/* The target of its move is the one that counts from here on; `error`: of the move, as migration_end. The caller places it there. */
+/* Makes the target's epoch current and ends the migration with `error` (NULL for success). The caller must then call
+ * instance_place. */
 void instance_take_over(struct change *change, struct instance *instance, const char *error);
-/* Has its move a target that connects when the current worker runs it no more? An update is only tried there before it reaches its brokers. */
+/* True if the instance has a move target that can start once the current worker stops. The target of an update does not
+ * qualify until it has reached its brokers. */
 bool instance_has_heir(const struct instance *instance);
-/* The current worker runs it no more. */
+/* Handles an instance that is no longer running on its current worker. */
 void instance_lose_source(struct change *change, struct instance *instance, const char *why);
-void instance_end_move(struct change *change, struct instance *instance, const char *why);       /* it has no target any more */
-/* It shall run again what ran before its update: no target gets ready for that any more, and a worker that has run the other all the time goes on. */
+/* Ends the migration and clears the target. */
+void instance_end_move(struct change *change, struct instance *instance, const char *why);
+/* Cancels the move for a postponed update. A worker that still runs the previous program continues with it. */
 void instance_drop_update(struct change *change, struct instance *instance);
-/* Nothing runs it any more, and the target of its move waits for a connector: that is where it is now, and the move is over. */
+/* Ends a move whose source is gone by placing the instance on the target, which is still waiting for a connector. */
 void instance_arrive(struct change *change, struct instance *instance);
-/* From its worker and any move, to none. */
+/* Aborts any move and unassigns the instance from its worker. */
 void instance_unplace(struct change *change, struct instance *instance, enum instance_status status, const char *why);
-/* Its program, settings or connectors changed: a new epoch where it is, or at `preferred`, or wherever its move goes. */
+/* Assigns a new epoch after a change of program, settings or connectors. Uses the move target, the current worker or
+ * `preferred`. */
 void instance_renew(struct change *change, struct instance *instance, struct worker *preferred);
-/* Makes the moves that still fit; returns how many. */
+/* Applies the moves that are still valid and returns their number. */
 uint32_t moves_apply(struct change *change, const struct command_move *moves, uint32_t count);
 
-uint64_t instance_backoff_ms(uint32_t failures);                                  /* after so many in a row */
-/* The current worker runs it no more, and `epoch` of `target` is next: it connects at once. */
+uint64_t instance_backoff_ms(uint32_t failures); /* Returns the retry delay after consecutive failures. */
+/* Starts a failover to `target` at `epoch`. The target connects immediately. */
 void instance_fail_over(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch, const char *migration_id);
-/* The same, planned: the current worker settles first. */
+/* Starts a planned move to the former standby `target`. The current worker stops gracefully first. */
 void instance_switch(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch, enum move_reason reason,
                      const char *migration_id);
 
 /* ---- standby.c ---- */
-/* False: it needs none, or the worker cannot be it. */
+/* Makes `worker` the standby. Returns false if the instance needs none or the worker is not eligible. */
 bool standby_begin(struct change *change, struct instance *instance, struct worker *worker);
-/* There may be none. `why` is shown until another one is in sync; NULL: nobody asks. `counts`: another worker goes first, after a pause. */
+/* Drops the standby, if any. `why` may be NULL and is shown until a new standby is in sync. With `is_failure`, the next
+ * attempt uses backoff and prefers another worker. */
 void standby_end(struct change *change, struct instance *instance, const char *why, bool counts);
-/* All that this worker is, and there are no others for so long. */
+/* Drops all standbys hosted by `worker`. They are not replaced for `pause_ms`. */
 void standby_end_all(struct change *change, struct worker *worker, const char *why, uint64_t pause_ms);
-/* After a death that it may have caused: longer than QUARANTINE_ACQUITTED_MS, so that not those who run beside it are found guilty in the end. */
+/* Delay before replacing a standby whose worker ran out of memory. It exceeds QUARANTINE_CLEAR_MS, so that a standby
+ * that keeps crashing workers does not get other pipelines quarantined. */
 #define STANDBY_PAUSE_MS 20000u
-/* The worker has more to run than it has room for: some standbys go. */
+/* Drops the newest standbys of a worker until it is within max_pipelines. */
 void standby_make_room(struct change *change, struct worker *worker);
-/* From now on who asks for what the pipeline remembers finds it there. */
+/* Undoes the takeover by a stale standby. The previous primary becomes the state holder again. */
 void standby_was_stale(struct change *change, struct instance *instance);
-/* The assigned worker could not fetch the state. Unplaces the pipeline, so the planner returns it to its keeper. */
+/* The assigned worker could not fetch the state. Unassigns the instance, so that the planner returns it to its state
+ * holder. */
 void instance_return_to_keeper(struct change *change, struct instance *instance);
+/* Records that the latest state is now on `worker`, at `epoch`. */
 void standby_has_taken_over(struct instance *instance, const struct worker *worker, uint64_t epoch);
-/* The current worker runs the instance no more. True: its standby was in sync, and is the target of a failover from here on. */
+/* Fails over to the standby after the current worker has stopped running the instance. Returns false if there is no
+ * usable standby. */
 bool standby_take_over(struct change *change, struct instance *instance, const char *migration_id);
-/* A planned move to the standby. True: it was in sync, and the current worker is told to stop. So no state travels, and the current
- * worker may die meanwhile. */
+/* Starts a planned move if `target` is the in-sync standby, and returns false otherwise. No state transfer is needed,
+ * so the move survives a crash of the source. */
 bool standby_switch(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason, const char *migration_id);
-/* A planned move to `target` leaves the standby where it is. */
+/* True if the instance keeps its standby during a planned move to `target`. */
 bool standby_stays(const struct instance *instance, const struct worker *target, enum move_reason reason);
-/* The standby, which is in sync, runs the instance from now on. For who knows that nobody else does; all others ask standby_take_over. */
+/* Promotes the in-sync standby unconditionally. Use standby_take_over unless it is certain that no move target is
+ * running the instance. */
 void standby_step_in(struct change *change, struct instance *instance, const char *migration_id);
-/* An update ends the standby, as any assignment does. Within the same entry it is put back, if what it follows goes on for the time being. */
-struct standby standby_before_update(const struct instance *instance);                  /* without a worker: there is none to keep */
+/* An update drops the standby, like any new assignment. These two functions save the standby and restore it within the
+ * same log entry if the previous program keeps running. The saved struct has no worker if there is nothing to
+ * restore. */
+struct standby standby_before_update(const struct instance *instance);
 void standby_after_update(struct change *change, struct instance *instance, const struct standby *before, const struct worker *source);
-/* Of each pair that the worker is in, the other half goes on. */
+/* Fails over the primaries on an unresponsive worker and drops the standbys that it hosts. */
 void standby_leave_out(struct change *change, struct worker *worker, uint64_t seed);
-/* What the standby's worker says, and what the current one says about it. */
+/* Handles a report from the standby's worker. */
 void standby_reported(struct change *change, struct instance *instance, const struct command_report *report);
+/* Handles the standby status in a report from the primary. */
 void standby_told(struct change *change, struct instance *instance, const struct worker *worker, const struct command_report *report);
-/* Keeps control.standbys_wanted, after any change of what it depends on. */
+/* Updates the instance's membership in control.standbys_wanted. Call after a change to its status, statefulness or
+ * standby. */
 void standby_look(struct control *c, struct instance *instance);
 
 /* ---- waiting.c ---- */
 void waiting_begin(struct change *change, struct instance *instance, struct waiting *waiting, const struct command_report *report);
 void waiting_end(struct waiting *waiting);
-/* The instance leaves `worker`, or tried it in vain, for the connector that `waiting` names. */
+/* Records that `worker` could not reach the connector named in `waiting`. */
 void waiting_blame(struct change *change, const struct instance *instance, struct worker *worker, const struct waiting *waiting);
 
 /* ---- handover.c ---- */
 enum handover_event {
-    HANDOVER_BEGINS,                   /* the instance has a target */
-    HANDOVER_IS_PREPARED,              /* the target says so */
-    HANDOVER_SOURCE_GONE,              /* the current worker stopped, failed, was lost, restarted or removed */
-    HANDOVER_GIVEN_UP,                 /* there is no target any more */
-    HANDOVER_OVER,                     /* another assignment is the current one */
+    HANDOVER_BEGINS, /* A target was assigned. */
+    HANDOVER_IS_PREPARED, /* The target reported that it is ready. */
+    HANDOVER_SOURCE_GONE, /* The current worker stopped, failed, or was lost, restarted or removed. */
+    HANDOVER_GIVEN_UP, /* The move was cancelled. */
+    HANDOVER_OVER, /* A new assignment became current. */
     HANDOVER_EVENTS
 };
 void handover_step(struct change *change, struct instance *instance, enum handover_event event);
 
 /* ---- apply_worker.c ---- */
-/* Nothing waits for it any more: a lost worker becomes unhealthy, a draining one drained. Called whenever it loses an instance. */
+/* Marks an empty worker as unhealthy if it was lost, or as drained if it was draining. Call whenever an instance leaves
+ * a worker. */
 void worker_check_empty(struct change *change, struct worker *worker);
 void worker_set_status(struct change *change, struct worker *worker, enum worker_status status, enum worker_reason reason);
 void worker_free(struct worker *worker);
 void removed_worker_free(struct removed_worker *removed);
 
 /* ---- idempotency.c ---- */
-int idempotency_check(struct change *change);                /* ERR_REPEATED: the key of the command is known */
-void idempotency_claim(struct change *change);               /* its effect is applied */
+int idempotency_check(struct change *change); /* Returns ERR_REPEATED if the command's key was already used. */
+void idempotency_claim(struct change *change); /* Records the key after the command has succeeded. */
 int idempotency_restore(struct control *c, const struct json *line);
 void idempotency_free(struct control *c);
 
 /* ---- quarantine.c ---- */
-/* The worker ran out of memory: counts that against what it ran, and takes out who is found responsible. Before its pipelines move. */
+/* Counts an out-of-memory crash against each instance on the worker, and quarantines the cause if it can be identified.
+ * Call before the failover. */
 void quarantine_blame(struct change *change, struct worker *worker);
-void quarantine_forget(struct change *change, struct instance *instance);      /* nothing is held against it any more */
+/* Resets the instance's out-of-memory count. */
+void quarantine_forget(struct change *change, struct instance *instance);
 
 /* ---- rollout.c ---- */
-/* Before a group takes a new spec: whose program differs from it keeps its own. Then the old spec goes to the base, or is freed. */
+/* Pins the current program of each instance that the new spec changes. Call before replacing the group's spec. */
 void rollout_keep(struct group *group, const struct spec *spec, const struct text_list *connectors);
+/* Saves the group's spec as the rollback target, or frees it if there already is one. */
 void rollout_take_base(struct group *group);
-void rollout_begin(struct change *change, struct group *group);                /* instances are in the order of the new spec */
-void rollout_connector(struct change *change, struct group *group, const struct connector_spec *old);      /* its content changed */
-/* It was put once more as it is stored: who returned to older content tries this again. */
+/* Starts a rollout. The instances must be in the order of the new spec. */
+void rollout_begin(struct change *change, struct group *group);
+/* Rolls out a connector change. `old` holds the previous settings. */
+void rollout_connector(struct change *change, struct group *group, const struct connector_spec *old);
+/* Retries a connector change that was rolled back. Called when the stored settings are submitted again. */
 void rollout_connector_again(struct change *change, struct group *group, const char *connector);
 void rollout_running(struct change *change, struct instance *instance);
-/* Its update has not run, and something else happens to it: it is to run what ran before, and the update follows when that runs, or cannot
- * (rollout_go_on, after each report). Nothing happens if nothing ran before. */
+/* Reverts an instance to its previous program because a failover, restart or move interrupted its pending update. Does
+ * nothing if there is no previous program. */
 void rollout_put_off(struct change *change, struct instance *instance);
+/* Resumes a postponed update once the previous program is running or cannot connect. Call after each report. */
 void rollout_go_on(struct change *change, struct instance *instance);
-/* True: it was its turn, and its group has returned to the base. The instance may be gone. */
+/* Rolls the group back if the instance failed during its rollout step. Returns true after a rollback, which may have
+ * freed the instance. */
 bool rollout_failed(struct change *change, struct instance *instance, const char *error);
 void rollout_base_free(struct rollout_base *base);
-void uses_free(struct text_list *connectors, uint32_t count);                  /* apply_group.c; connectors per pipeline */
+/* Frees per-pipeline connector lists. Defined in apply_group.c. */
+void uses_free(struct text_list *connectors, uint32_t count);
 
-/* ---- cut.c ---- */
-void cut_plan(struct change *change, struct group *group);                     /* a rollout begins */
-void cut_go_on(struct change *change, const struct group *group);              /* none goes on, and one more instance runs */
-bool cut_is_pending(const struct instance *instance);                          /* of its pipeline */
+/* ---- rescale.c ---- */
+void cut_plan(struct change *change, struct group *group); /* Call when a rollout starts. */
+/* Advances pending rescales. Call when a rollout ends, or when an instance starts running outside a rollout. */
+void cut_go_on(struct change *change, const struct group *group);
+bool cut_is_pending(const struct instance *instance); /* True if the instance's pipeline is being rescaled. */
 
 /* ---- draining.c ---- */
-void draining_begin(struct change *change, struct instance *instance);         /* it has a program of its own */
-/* True: it was draining, and is gone; during an update it stays, stopped, until that is complete. */
+void draining_begin(struct change *change, struct instance *instance); /* Requires instance->program to be set. */
+/* Removes a drained instance, or only stops it if a rollout is in progress. Returns false if the instance was not
+ * draining. */
 bool draining_ended(struct change *change, struct instance *instance);
-/* The same for a failure, unless it is to be tried again. */
+/* Removes a draining instance that has failed too often, as draining_ended does. Returns false if the failure should be
+ * retried. */
 bool draining_failed(struct change *change, struct instance *instance, const char *error);
 
 /* ---- apply_group.c, apply_connector.c ---- */

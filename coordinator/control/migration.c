@@ -1,13 +1,14 @@
-/* Records of moves that a user may follow. One is open per instance at most; it ends exactly once. A pipeline that does not reach its
- * connector is tried elsewhere again and again: such a trial becomes a migration when it succeeds, or is the first of an outage that stopped
- * the pipeline in vain, and else leaves nothing behind. */
+/* User-visible migration records. An instance has at most one open record, which is closed exactly once.
+ *
+ * An instance that cannot reach a connector probes other workers repeatedly. The record of a failed probe is discarded,
+ * except for the first probe of an outage that stopped the source. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
-#define PRUNE_BATCH 1000u     /* finding the oldest costs a walk over holes: done once per batch */
+#define PRUNE_BATCH 1000u /* Records are evicted in batches because finding the oldest one scans deleted map slots. */
 
 static void add_event(struct change *change, enum history_kind kind, const struct migration *migration, const char *why)
 {
@@ -54,7 +55,7 @@ void migration_open(struct change *change, struct instance *instance, const char
 {
     struct control *c = change->c;
     INVARIANT(instance->migration == NULL && instance->target.worker != NULL);
-    if (id == NULL || map_get_cstr(&c->migrations, id) != NULL) return;       /* a move without a record is still a move */
+    if (id == NULL || map_get_cstr(&c->migrations, id) != NULL) return; /* The move proceeds without a record. */
     struct migration *migration = mem_zalloc(sizeof *migration);
     *migration = (struct migration){
         .id = mem_strdup(id),
@@ -82,7 +83,7 @@ void migration_retarget(struct change *change, struct instance *instance)
     if (migration == NULL) return;
     mem_replace(&migration->target_worker, instance->target.worker->id);
     migration->epoch = instance->target.epoch;
-    if (!migration_is_trial(migration)) add_event(change, HISTORY_MIGRATION_STARTED, migration, "goes to another target");
+    if (!migration_is_trial(migration)) add_event(change, HISTORY_MIGRATION_STARTED, migration, "the target worker changed");
 }
 
 void migration_end(struct change *change, struct instance *instance, const char *error)

@@ -4,7 +4,7 @@
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
-#define EPOCHS_SKIPPED 1000000u          /* more than the old cluster can have assigned to a pipeline since */
+#define EPOCHS_SKIPPED 1000000u /* More epochs than the old cluster can have used for one pipeline since the backup. */
 
 static void forget_members(struct control *c)
 {
@@ -22,7 +22,7 @@ static void forget_workers(struct control *c)
     map_free(&c->removed_workers);
 }
 
-/* An update that had not run yet comes after what ran before, as if the worker was lost. */
+/* Unassigns an instance. As in a failover, a pending update is postponed until the previous program runs again. */
 static void unplace(struct change *change, struct instance *instance)
 {
     bool stays = instance->status == INSTANCE_STOPPED || instance->status == INSTANCE_QUARANTINED;

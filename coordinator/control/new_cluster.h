@@ -1,6 +1,6 @@
-/* A state goes on in a new cluster, restored from a backup. Coordinators and workers of the old one are no facts there: they come by themselves
- * or not at all. Pipelines keep their ids, and so their broker sessions with all that waits in them; they are placed anew, at epochs above
- * all that the old cluster can have assigned since the backup: whoever still runs one for it is fenced. */
+/* Adapts a state restored from a backup to a new cluster. The old coordinators and workers are removed and must
+ * register again. Pipelines keep their ids, and therefore their broker sessions and queued messages. They are
+ * reassigned at much higher epochs, which fences any worker that still runs them for the old cluster. */
 #pragma once
 
 #include "coordinator/control/state.h"

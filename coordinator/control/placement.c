@@ -1,4 +1,5 @@
-/* A linear scan per instance over a small dense array: a thousand workers cost a few microseconds. */
+/* Worker selection. Each decision is a linear scan of a dense array, which takes a few microseconds for a thousand
+ * workers. */
 #include "coordinator/control/placement.h"
 
 #include <stdlib.h>
@@ -99,7 +100,7 @@ void placement_exclude(struct placement *p, const struct worker *worker)
     hold_back_flapping(p);
 }
 
-/* ---- who does not reach what ---- */
+/* ---- connector reachability ---- */
 
 bool plan_use_has(const struct plan_use *use, const char *connector)
 {
@@ -141,7 +142,7 @@ const char *placement_unreached(struct placement *p, const struct placement_cand
     return NULL;
 }
 
-/* ---- suspects ---- */
+/* ---- out-of-memory suspects ---- */
 
 static void mark_suspect(struct placement *p, const struct worker *worker, bool is_on_trial)
 {
@@ -190,7 +191,7 @@ double placement_score(const struct placement_candidate *candidate)
     return (double)candidate->load / (candidate->worker->cpu_cores == 0 ? 1 : candidate->worker->cpu_cores);
 }
 
-/* ---- choosing ---- */
+/* ---- selection ---- */
 
 static void count_siblings(struct placement *p, const struct placement_request *request)
 {
@@ -202,17 +203,17 @@ static void count_siblings(struct placement *p, const struct placement_request *
     for (uint32_t i = 0; i < request->placed_count; i++) p->candidates[request->placed[i]].siblings++;
 }
 
-/* Is it where the instance is already? Then it needs no room. */
+/* True if the instance can stay on its current worker. Staying needs no spare capacity. */
 static bool may_stay(const struct placement_candidate *candidate, const struct placement_request *request)
 {
     enum placement_obstacle obstacle = placement_obstacle(candidate, request->pipeline);
     return obstacle == PLACEMENT_FREE || obstacle == PLACEMENT_FULL || obstacle == PLACEMENT_FLAPPING;
 }
 
-/* The first rule by which they differ. */
+/* Ranking rules in priority order. The first rule that distinguishes two candidates decides. */
 enum rule { RULE_AVOID, RULE_SUSPECTS, RULE_STEADY, RULE_REACHES, RULE_ZONE, RULE_SIBLINGS, RULE_LOAD };
 
-/* What takes one of them away may take the other one, too. */
+/* Workers with the same `zone` label may fail together. */
 static bool shares_zone(const struct worker *worker, const struct worker *other)
 {
     const char *zone = other == NULL ? NULL : label_get(&other->labels, "zone"), *own = label_get(&worker->labels, "zone");
@@ -267,7 +268,8 @@ static struct placement_candidate *choose(struct placement *p, const struct plac
     return best;
 }
 
-/* Why `chosen`: by its load, or what speaks against the one that has least to do. */
+/* Writes the reason for choosing `chosen`. If it is not the least loaded worker, explains why that worker was passed
+ * over. */
 static void say_why(struct placement *p, const struct placement_request *request, const struct placement_candidate *chosen)
 {
     enum rule rule = RULE_LOAD;
@@ -280,13 +282,13 @@ static void say_why(struct placement *p, const struct placement_request *request
         if (idlest != NULL && placement_score(&p->candidates[i]) < placement_score(idlest)) idlest = &p->candidates[i];
     }
     if (idlest != chosen) (void)is_better(p, chosen, idlest, request, &rule);
-    if (chosen == NULL) text_append_cstr(request->reason, "no worker can take it");
+    if (chosen == NULL) text_append_cstr(request->reason, "no worker is eligible");
     else if (affinity != NULL && strcmp(chosen->worker->id, affinity) == 0) text_append_cstr(request->reason, "worker_affinity");
     else if (rule == RULE_LOAD) text_append_format(request->reason, "least loaded of %u eligible", eligible);
-    else text_append_format(request->reason, "%s has less to do, but ", idlest->worker->id);
-    if (rule == RULE_STEADY) text_append_cstr(request->reason, "has just come back");
-    if (rule == RULE_REACHES) text_append_format(request->reason, "connector %s was not reached from there lately", placement_unreached(p, idlest, request));
-    if (rule == RULE_SIBLINGS) text_append_cstr(request->reason, "has another replica of it");
+    else text_append_format(request->reason, "%s is less loaded, but ", idlest->worker->id);
+    if (rule == RULE_STEADY) text_append_cstr(request->reason, "has only just reconnected");
+    if (rule == RULE_REACHES) text_append_format(request->reason, "recently failed to reach connector %s", placement_unreached(p, idlest, request));
+    if (rule == RULE_SIBLINGS) text_append_cstr(request->reason, "already runs a replica of this pipeline");
 }
 
 static void take_in(struct placement_candidate *candidate, const struct placement_request *request)
@@ -298,7 +300,7 @@ static void take_in(struct placement_candidate *candidate, const struct placemen
     candidate->trials += request->is_on_trial;
 }
 
-/* One that was moved away from its worker is not taken back. */
+/* Only a changed affinity causes a move. An instance that was migrated off its affinity worker stays where it is. */
 const struct worker *placement_stay(const struct placement *p, const struct spec_pipeline *pipeline, const struct instance *existing)
 {
     if (existing == NULL) return NULL;
@@ -314,7 +316,7 @@ int placement_choose(struct placement *p, const struct placement_request *reques
 {
     struct placement_candidate *chosen = placement_find(p, request->stay);
     if (chosen != NULL && may_stay(chosen, request)) {
-        if (request->reason != NULL) text_append_cstr(request->reason, "it is there, and stays");
+        if (request->reason != NULL) text_append_cstr(request->reason, "stays on its current worker");
         return (int)(chosen - p->candidates);
     }
     if (p->is_exhausted && request->reason == NULL) return -1;
@@ -324,7 +326,7 @@ int placement_choose(struct placement *p, const struct placement_request *reques
     if (request->reason != NULL) say_why(p, request, chosen);
     if (chosen != NULL) take_in(chosen, request);
     else if (request->pipeline->worker_selector.count == 0 && request->may_go == NULL && request->follows == NULL && !request->is_on_trial)
-        p->is_exhausted = true;                              /* so that a crowd waiting for room costs nothing */
+        p->is_exhausted = true; /* Skip the scan for the remaining instances in this plan. */
     for (uint32_t i = 0; is_replicated && i < p->count; i++) p->candidates[i].siblings = 0;
     return chosen == NULL ? -1 : (int)(chosen - p->candidates);
 }

@@ -1,12 +1,12 @@
-/* Level-triggered rules, each a function that looks at the state and adds commands. The order is the order of urgency: what was
- * lost, what waits, what drains, the balance, then housekeeping. */
+/* The planner's level-triggered rules. Each rule inspects the state and appends commands. They run in order of urgency:
+ * lost workers, pending instances, drains, standbys, rebalancing and cleanup. */
 #include "coordinator/control/plan.h"
 
 #include <stdlib.h>
 
 #include "coordinator/control/planner.h"
 
-#define STAY_FAILURES_MAX 2u       /* after so many failures in a row another worker is tried */
+#define STAY_FAILURES_MAX 2u /* Another worker is tried after more consecutive failures than this. */
 
 static bool is_due(const struct planner *p, uint64_t at_ms, uint64_t span_ms)
 {
@@ -18,7 +18,7 @@ static bool may_retry(const struct planner *p, const struct instance *instance)
     return planner_is_past(p, instance->retry_at_ms, 2 * PLANNER_RETRY_MS_MAX);
 }
 
-/* ---- losses ---- */
+/* ---- lost workers ---- */
 
 static bool moves_with_target(const struct planner *p, const struct instance *instance)
 {
@@ -35,8 +35,8 @@ static bool is_told_lost(const struct planner *p, const struct worker *worker)
     return placement_find(&p->placement, worker)->is_told_lost;
 }
 
-/* Downtime of the whole cluster does not count as waiting for a keeper. Otherwise the first worker to return would
- * start every pipeline empty. */
+/* Downtime of the whole cluster does not count as waiting for a state holder. Otherwise the first worker to return
+ * would start every pipeline with empty state. */
 static bool is_starting_up(const struct planner *p)
 {
     uint64_t wait_ms = p->in->policy->state_wait_ms;
@@ -53,7 +53,7 @@ static bool is_in_state_wait(const struct planner *p, uint64_t since_ms)
     return p->is_starting_up || !is_due(p, since_ms, p->in->policy->state_wait_ms);
 }
 
-/* Anywhere else it would begin anew. */
+/* True if the planner should wait for a lost state holder. Starting the instance elsewhere would reset its state. */
 static bool is_awaited(const struct planner *p, const struct worker *keeper)
 {
     if (keeper == NULL || p->in->policy->state_wait_ms == 0) return false;
@@ -65,12 +65,13 @@ static bool awaits_keeper(const struct planner *p, const struct instance *instan
 {
     const struct worker *keeper = instance_keeper(p->in->control, instance);
     if (is_awaited(p, keeper)) return true;
-    /* A draining keeper that failed to hand the state over has probably exited, and is not marked as lost yet. */
+    /* A draining state holder that failed to transfer the state has probably exited, but is not marked as lost yet. */
     bool is_draining = keeper != NULL && !worker_is_lost(keeper) && keeper->drain != WORKER_REASON_NONE;
     return is_draining && instance->declined_epoch == instance->ran_epoch && is_in_state_wait(p, instance->since_ms);
 }
 
-/* Its standby has the place already, unless that is lost before it. If that is lost after it, the next failover starts there. */
+/* Fails over to the in-sync standby unless its worker was declared lost earlier in this plan. If that worker is
+ * declared lost later in the plan, a second failover moves the instance again. */
 static void add_failover(struct planner *p, struct command *cmd, const struct instance *instance)
 {
     const struct standby *standby = &instance->standby;
@@ -105,7 +106,8 @@ static void add_loss(struct planner *p, const struct worker *worker, enum worker
     cmd->worker_lost.session = worker->session;
     cmd->worker_lost.cause = cause;
     cmd->worker_lost.silent_ms = liveness_silent_ms(p->in->seen, worker->session, p->in->now_ms);
-    p->deaths = cause == WORKER_REASON_OUT_OF_MEMORY;          /* apply will count it: the suspects part in the same entry */
+    /* Include the crash that apply is about to count, so that this failover already separates the suspects. */
+    p->deaths = cause == WORKER_REASON_OUT_OF_MEMORY;
     add_failover_moves(p, cmd, worker);
     placement_find(&p->placement, worker)->is_told_lost = true;
     p->deaths = 0;
@@ -117,7 +119,7 @@ static enum worker_reason loss_of(const struct planner *p, const struct worker *
     return liveness_verdict(p->in->seen, worker, p->in->now_ms);
 }
 
-/* All lost workers are known before the first of their pipelines looks for a place. */
+/* Excludes all lost workers first, so that no pipeline is placed on another lost worker. */
 static void plan_losses(struct planner *p)
 {
     uint32_t lost = 0;
@@ -133,14 +135,14 @@ static void plan_losses(struct planner *p)
     }
 }
 
-/* ---- what waits ---- */
+/* ---- pending and failed instances ---- */
 
 static bool is_stuck(const struct planner *p, const struct instance *instance)
 {
     return is_due(p, instance->assigned_at_ms, p->in->policy->stuck_ms);
 }
 
-/* The source still runs it: the move is given up instead of being pushed on. */
+/* True if the source of a migration still has the instance, so the migration can be aborted instead of retargeted. */
 static bool can_return(const struct instance *instance)
 {
     return instance->migration != NULL && instance->current.worker != NULL && !instance_is_gone(instance);
@@ -154,7 +156,7 @@ static void give_up_migration(struct planner *p, const struct instance *instance
     cmd->migration_finished.error = command_text(cmd, text_of(error));
 }
 
-/* Nothing of it is left anywhere else: where it remembers most. */
+/* Places an instance that is not running anywhere, preferring the worker that has its state. */
 static void plan_return(struct planner *p, const struct instance *instance, enum move_reason reason)
 {
     if (awaits_keeper(p, instance)) return;
@@ -178,23 +180,24 @@ static void plan_failed(struct planner *p, const struct instance *instance)
     planner_move(p, planner_moves(p), instance, stays ? worker : NULL, worker, MOVE_RETRY);
 }
 
-/* The source was told to stop and does not say that it has: this is said for it, and the target takes the session over. */
+/* If the source of a move does not confirm its stop in time, reports the stop on its behalf. The target then takes over
+ * the broker session. */
 static void plan_release(struct planner *p, const struct instance *instance)
 {
     if (!is_due(p, instance->handover_at_ms, p->in->policy->handover_ms)) return;
     planner_say(p, instance, instance->current.worker, instance->current.epoch, RUN_STOPPED, NULL);
 }
 
-/* Its source ran until it was stopped for the move. Or did not reach a connector, and the target that said it would does not get
- * through either (that its broker answers is not that it admits the pipeline): the next one is found from where the pipeline was. */
+/* True if a move whose target cannot connect must return to its stopped source. This applies if the source was running,
+ * and to probes. A probe can still fail at this point because a reachable broker may reject the pipeline. */
 static bool must_reverse(const struct instance *instance)
 {
     if (instance->migration == NULL || !handover_can_reverse(instance)) return false;
     return instance->current.is_running || migration_is_trial(instance->migration);
 }
 
-/* Where it shall run it waits for a connector. Its worker tries again by itself, so it is neither silent nor in need of a new epoch;
- * only a planned move has something to return to. */
+/* Handles an instance that is waiting for a connector. Its worker retries on its own, so no new epoch is needed. A
+ * planned move is aborted. Otherwise other workers may be probed. */
 static void plan_unconnected(struct planner *p, const struct instance *instance, const struct waiting *waiting)
 {
     bool is_unprepared = instance->handover == HANDOVER_PREPARING && can_return(instance);
@@ -204,7 +207,8 @@ static void plan_unconnected(struct planner *p, const struct instance *instance,
         if (is_due_now) give_up_migration(p, instance, waiting->error);
         return;
     }
-    if (instance->target.worker == NULL && instance->current.worker->drain != WORKER_REASON_NONE) return;       /* it leaves, better off elsewhere or not */
+    /* The drain moves the instance anyway. */
+    if (instance->target.worker == NULL && instance->current.worker->drain != WORKER_REASON_NONE) return;
     planner_placement(p);
     plan_unreached(p, instance, is_due_now);
 }
@@ -227,7 +231,7 @@ static void plan_waiting(struct planner *p, const struct instance *instance)
         return;
     }
     if (can_return(instance)) {
-        give_up_migration(p, instance, "the target did not run it in time");
+        give_up_migration(p, instance, "the target worker did not start the pipeline in time");
         return;
     }
     if (is_unplaced && instance->migration == NULL) {
@@ -239,8 +243,8 @@ static void plan_waiting(struct planner *p, const struct instance *instance)
     planner_move(p, planner_moves(p), instance, NULL, silent, instance->migration != NULL ? instance->migration->reason : MOVE_RETRY);
 }
 
-/* What ran before was stopped for its update, which does not connect after all; and would, if it returned: it does not use that connector, or
- * used it with another content. */
+/* True if an update has caused an outage that a rollback would fix. The previous program has stopped, the new one
+ * cannot connect, and the failing connector is new or has changed settings. */
 static bool is_outage(const struct planner *p, const struct instance *instance)
 {
     const struct waiting *waiting = &instance_next(instance)->waiting;
@@ -251,18 +255,20 @@ static bool is_outage(const struct planner *p, const struct instance *instance)
     return !is_same_connector && is_due(p, waiting->since_ms, p->in->policy->outage_ms);
 }
 
-/* True: nothing else is to be planned for it. */
+/* Fails a rollout step that has timed out. Returns true if no other rule should handle the instance. */
 static bool plan_rollout(struct planner *p, const struct instance *instance)
 {
-    if (instance->roll == ROLL_WAITING && instance->program == NULL) return true;        /* a new one whose turn has not come */
+    /* The rollout has not reached this new instance yet. */
+    if (instance->roll == ROLL_WAITING && instance->program == NULL) return true;
     if (instance->roll != ROLL_STARTED) return false;
     const char *error = instance_error(instance);
-    bool is_in_vain = instance->was_down && instance->current.waiting.error != NULL;         /* as before: the others need not wait for it */
+    /* The instance was already down before the update, so the rollout need not wait for it. */
+    bool is_in_vain = instance->was_down && instance->current.waiting.error != NULL;
     if (!is_in_vain && !is_outage(p, instance) && !is_due(p, instance->rolled_at_ms, p->in->policy->stuck_ms)) return false;
     struct command *cmd = planner_command(p, COMMAND_ROLLOUT_FAILED);
     cmd->rollout_failed.pipeline_id = command_text(cmd, text_of(instance->pipeline_id));
     cmd->rollout_failed.rolled_at_ms = instance->rolled_at_ms;
-    cmd->rollout_failed.error = command_text(cmd, text_of(error != NULL ? error : "it did not run in time"));
+    cmd->rollout_failed.error = command_text(cmd, text_of(error != NULL ? error : "the pipeline did not start in time"));
     return true;
 }
 
@@ -278,13 +284,13 @@ static void plan_attention(struct planner *p)
     }
 }
 
-/* ---- workers that leave, and their words ---- */
+/* ---- drains and worker status ---- */
 
 static void plan_drain_moves(struct planner *p, const struct worker *worker)
 {
     LIST_EACH(node, &worker->assigned) {
         const struct instance *instance = container_of(node, struct instance, current.node);
-        /* What was tried in vain before, to reach a connector from elsewhere, does not hold the drain up. */
+        /* Backoff from attempts made before the drain, such as failed probes, must not delay the drain. */
         bool is_first_move = instance->assigned_at_ms < worker->status_since_ms;
         bool is_moving = instance->target.worker != NULL && !instance_is_target_tried(instance);
         if (is_moving || instance->status == INSTANCE_FAILED || (!is_first_move && !may_retry(p, instance))) continue;
@@ -308,7 +314,7 @@ static void add_worker_command(struct planner *p, enum command_kind kind, const 
     case COMMAND_WORKER_REMOVED: cmd->worker_removed = (struct command_worker_removed){ .id = id, .must_be_empty = true }; return;
     case COMMAND_WORKER_UNDRAINED:
         cmd->worker_undrained =
-            (struct command_worker_undrained){.id = id, .why = command_text(cmd, TEXT("the drain did not end in time"))};
+            (struct command_worker_undrained){.id = id, .why = command_text(cmd, TEXT("the drain timed out"))};
         return;
     }
     UNREACHABLE();

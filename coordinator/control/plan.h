@@ -1,6 +1,8 @@
-/* What should happen next, derived from state and liveness alone: commands to propose. No memory: whoever leads plans again, and a
- * plan that came too late is refused or skipped by apply. Propose the whole list, wait for it, plan again: after each apply batch,
- * on each change of liveness, and on a tick of 100 ms. */
+/* Derives the commands that the leader should propose from the replicated state and liveness. The planner keeps no
+ * state, so a new leader simply plans again. Apply rejects or skips outdated plans. Loop thread only.
+ *
+ * Propose the whole list and wait for it to be applied before planning again. Plan after each apply batch, on each
+ * liveness change, and every 100 ms. */
 #pragma once
 
 #include "common/base/rng.h"
@@ -9,49 +11,59 @@
 #include "coordinator/control/placement.h"
 
 struct plan_policy {
-    uint64_t settle_ms;                /* after a loss, the word "unhealthy" waits at most this long */
-    uint64_t forget_after_ms;          /* unhealthy -> dead */
-    uint64_t remove_after_ms;          /* a worker that is lost for so long is deleted; 0: never */
-    uint64_t stuck_ms;                 /* an assignment that reports nothing for so long is given up */
-    uint64_t outage_ms;                /* an update that has replaced what ran and waits for its connectors so long is taken back */
-    uint64_t handover_ms;              /* a source that is told to stop has so long; above the 3 s that a worker takes at most */
-    uint64_t waiting_ms;               /* a pipeline that waits for a connector so long is moved to who reaches it */
-    uint64_t state_wait_ms;            /* what a lost worker has on its disk is waited for so long; 0: it begins anew elsewhere at once */
-    uint64_t balance_after_ms;         /* an uneven load that lasts so long is evened out (plan_balance.c); 0: on request only */
-    uint32_t moves_max;                /* in one command */
+    uint64_t settle_ms; /* A lost worker is marked unhealthy after at most this long. */
+    uint64_t forget_after_ms; /* A worker is marked dead this long after its loss. */
+    uint64_t remove_after_ms; /* A worker is deleted this long after its loss. 0 disables deletion. */
+    uint64_t stuck_ms; /* An assignment that makes no progress for this long is aborted. */
+    /* An update is rolled back if it has stopped the previous program and cannot connect for this long. */
+    uint64_t outage_ms;
+    /* Time allowed for the source of a move to stop. Must exceed the worker's own limit of 3 s. */
+    uint64_t handover_ms;
+    uint64_t waiting_ms; /* A pipeline that cannot reach a connector for this long is tried on another worker. */
+    /* How long to wait for a lost worker that has a pipeline's state on disk. With 0, the pipeline restarts elsewhere
+     * immediately with empty state. */
+    uint64_t state_wait_ms;
+    uint64_t balance_after_ms; /* Rebalance automatically after this long without changes. 0 disables it. */
+    uint32_t moves_max; /* Maximum moves per command. */
 };
 #define PLAN_POLICY_DEFAULT ((struct plan_policy){ .settle_ms = 5000, .forget_after_ms = 3600000, .stuck_ms = 30000, .outage_ms = 5000, \
                                                    .handover_ms = 3500, .waiting_ms = 300, .state_wait_ms = 5000, .balance_after_ms = 300000, \
                                                    .moves_max = 2000 })
 
-struct plan_input {                    /* all borrowed */
+struct plan_input { /* All pointers are borrowed. */
     const struct control *control;
-    const struct liveness *seen;       /* control_plan only */
+    const struct liveness *seen; /* Required only by control_plan. */
     const struct plan_policy *policy;
-    uint64_t now_ms;                   /* monotonic, as in liveness */
+    uint64_t now_ms; /* Monotonic time, on the same clock as liveness. */
     uint64_t wall_ms;
-    uint32_t node;                     /* this one */
-    struct rng *ids;                   /* for the ids that it mints */
+    uint32_t node; /* This coordinator's node id. */
+    struct rng *ids; /* Generates new ids. */
 };
 
-/* Appends commands, in the order to propose them. */
+/* Appends commands to *out in the order in which they must be proposed. */
 void control_plan(const struct plan_input *in, struct command_list *out);
 
-/* ---- plans on request; the caller adds actor and request_id and owns *out ---- */
-/* GROUP_PUT: `group` NULL creates (id minted), else the next version of it. *unplaced: instances that nobody can take now.
- * `diagnostics`: text of a JSON array, may be NULL. `uses`: one per pipeline. */
+/* ---- individual commands (the caller owns the result and sets actor and request_id) ---- */
+/* Builds a GROUP_PUT for the next version of `group`, or for a new group if it is NULL. `uses` has one element per
+ * pipeline. `diagnostics` is a serialized JSON array, or NULL. Sets *unplaced to the number of instances without an
+ * eligible worker. */
 struct command *plan_group_put(const struct plan_input *in, const struct spec *spec, const struct plan_use *uses, const char *diagnostics,
                                const struct group *group, enum version_action action, uint32_t *unplaced);
-/* The instances of `group` (NULL: none) as apply matches them with a new spec, and the one that stays this replica; NULL: it is new. */
+/* Indexes the instances of `group`, which may be NULL, by pipeline name and replica number. */
 void plan_collect_existing(struct map *existing, const struct group *group);
+/* Looks up a replica in the map built by plan_collect_existing. Returns NULL for a new replica. */
 const struct instance *plan_find_existing(const struct map *existing, const struct spec_pipeline *pipeline, uint32_t replica);
-/* ASSIGNED with one manual move; its migration id is moves.items[0].migration_id. ERR_EXISTS already there, ERR_BUSY a move is
- * running, ERR_NOT_FOUND unplaced; *obstacle says why the target cannot take it (ERR_REFUSED). */
+/* Builds an ASSIGNED command for a manual migration. The migration id is moves.items[0].migration_id. Errors:
+ * - ERR_EXISTS: the instance is already on the target.
+ * - ERR_BUSY: another move is in progress.
+ * - ERR_NOT_FOUND: the instance has no worker.
+ * - ERR_REFUSED: the target is not eligible, for the reason in *obstacle. */
 MUST_CHECK int plan_migrate(const struct plan_input *in, const struct instance *instance, const struct worker *target,
                             enum placement_obstacle *obstacle, struct command **out);
-/* ASSIGNED with as few moves as level the workers; NULL if they are level. */
+/* Builds an ASSIGNED command that balances the load with as few moves as possible. Returns NULL if no move is
+ * needed. */
 struct command *plan_rebalance(const struct plan_input *in);
-/* NULL: the state keeps as much as this version wants. */
+/* Builds a RETENTION_SET with this version's limits. Returns NULL if they are already in effect. */
 struct command *plan_retention(const struct control *c, uint64_t wall_ms, uint32_t node);
 /* Returns the command that raises the format to the newest that all members support, or NULL if none is needed. */
 struct command *plan_format(const struct control *c, uint64_t wall_ms, uint32_t node);

@@ -1,12 +1,12 @@
-/* Evening out the load, on request and by itself. On request the workers are levelled at once, to a difference of one pipeline.
+/* Load balancing. A manual rebalance immediately evens out the workers to within one pipeline.
  *
- * By itself only what lasts is mended: a worker that came back, was added or emptied. A planned move loses nothing that is acknowledged, but
- * what is published at QoS 0 in its few milliseconds is gone, and state will have to travel with it. So moves are few and never urgent:
- *  - Worker and pipeline have been what they are for `balance_after_ms`: who comes and goes gets nothing, and nothing moves twice in that time.
- *  - A move is worth it if the source has a quarter more to do than the target will have. Levelled workers stay away from that bound, so
- *    that a few new or deleted pipelines set nothing in motion.
- *  - Some move at a time, and the next only when those have arrived.
- *  - A target must reach the connectors of a pipeline before anything is stopped for it (instance_must_reach). */
+ * Automatic rebalancing corrects only lasting imbalances, such as a new or recovered worker. A move loses no
+ * acknowledged messages, but it transfers state and drops QoS 0 messages for a few milliseconds. Moves are therefore
+ * limited:
+ * - The target worker and the pipeline must have been stable for `balance_after_ms`.
+ * - The source's load must exceed the target's resulting load by 25%. This margin prevents moves after small changes.
+ * - Moves run in small batches, and each batch waits for the previous one.
+ * - The target must reach the pipeline's connectors before the source is stopped (instance_must_reach). */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
@@ -16,13 +16,15 @@
 #define MOVES_AT_A_TIME 10u
 #define LOOK_EVERY_MS 10000u
 #define LOOK_FOR_MS 1000u
-#define UNREACHED_MS 3600000u          /* who did not reach a connector gets none of its pipelines for so long, only to be idle no more */
+/* After a worker fails to reach a connector, automatic rebalancing gives it no pipelines with that connector for this
+ * long. */
+#define UNREACHED_MS 3600000u
 
 struct balance {
     struct planner *p;
-    struct list **cursors;             /* per candidate: the next of its instances to look at; NULL: none left */
-    double worth_it;                   /* the source has more than so many times what the target will have */
-    uint64_t steady_ms;                /* who has been where it is for less is left alone; 0: nobody */
+    struct list **cursors; /* The next instance to consider on each candidate, or NULL when done. */
+    double worth_it; /* A move requires the source's load to exceed the target's resulting load by this factor. */
+    uint64_t steady_ms; /* Skip workers and instances that changed within this time. 0 disables the check. */
     uint32_t moves_max;
 };
 
@@ -78,7 +80,7 @@ static bool has_replica(const struct worker *worker, const struct instance *inst
     return false;
 }
 
-/* The best place for it, if the move is worth it. */
+/* Returns the best target for the instance, or NULL if a move would not improve the balance enough. */
 static struct placement_candidate *better_place(const struct balance *b, const struct placement_candidate *from, const struct instance *instance)
 {
     struct placement_candidate *best = NULL;
@@ -102,10 +104,11 @@ static void level(struct balance *b)
     uint32_t moves = 0;
     while (moves < b->moves_max && (from = heaviest(b)) != NULL) {
         const struct instance *instance = next_movable(b, from);
-        if (instance == NULL) continue;                        /* its cursor is NULL now */
+        if (instance == NULL) continue; /* next_movable cleared the cursor, so this worker is not chosen again. */
         struct placement_candidate *to = better_place(b, from, instance);
         if (to == NULL) {
-            /* Another of its instances may fit elsewhere, unless this one could go anywhere. */
+            /* If an instance without placement constraints has no better target, skip the rest of this worker's
+             * instances. */
             const struct spec_pipeline *pipeline = instance_spec(instance);
             if (pipeline->worker_selector.count == 0 && pipeline->replicas <= 1) b->cursors[from - b->p->placement.candidates] = NULL;
             continue;
@@ -139,7 +142,7 @@ struct command *plan_rebalance(const struct plan_input *in)
     return cmd;
 }
 
-/* Would a move from the busiest to the idlest be worth it? Cheap, and mostly the answer is no. */
+/* Cheap precheck. True if a move from the most loaded to the least loaded worker would be worthwhile. */
 static bool is_uneven(const struct balance *b)
 {
     double most = 0, least = -1;
@@ -157,7 +160,8 @@ void plan_balance(struct planner *p)
 {
     const struct plan_input *in = p->in;
     struct balance b = { .p = p, .worth_it = WORTH_IT, .steady_ms = in->policy->balance_after_ms, .moves_max = MOVES_AT_A_TIME };
-    bool is_time = b.steady_ms != 0 && in->wall_ms % LOOK_EVERY_MS < LOOK_FOR_MS;      /* an unevenness that cannot be mended costs little so */
+    /* Check only periodically, to limit the cost of an imbalance that cannot be fixed. */
+    bool is_time = b.steady_ms != 0 && in->wall_ms % LOOK_EVERY_MS < LOOK_FOR_MS;
     if (is_time && p->out->count == 0 && p->moves == NULL && in->control->migrations_open == 0 && is_uneven(&b)) {
         planner_placement(p)->remembers_ms = UNREACHED_MS;
         balance(&b);

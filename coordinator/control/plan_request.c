@@ -1,4 +1,4 @@
-/* Plans that somebody asked for: deploy and migrate. */
+/* Builds the commands for deployments, manual migrations, and changes to retention and format. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
@@ -72,7 +72,8 @@ static bool place(struct planner *p, struct command *cmd, const struct spec_pipe
 
 static uint32_t add_placements(struct planner *p, struct command *cmd, const struct spec *spec, const struct plan_use *uses, const struct group *group)
 {
-    uint32_t unplaced = 0, *placed = mem_zalloc_array(spec_instances(spec), sizeof *placed);       /* a stored spec may be beyond the limits */
+    /* Sized dynamically because a stored spec may exceed the current limits. */
+    uint32_t unplaced = 0, *placed = mem_zalloc_array(spec_instances(spec), sizeof *placed);
     struct map existing = { 0 };
     plan_collect_existing(&existing, group);
     cmd->group_put.placements.items = command_items(cmd, spec_instances(spec), sizeof *cmd->group_put.placements.items);
@@ -114,7 +115,7 @@ struct command *plan_retention(const struct control *c, uint64_t wall_ms, uint32
 {
     struct command_retention_set ours;
     bool is_same = true;
-#define KEPT(name, limit, first, least) ours.name = (limit), is_same = is_same && c->retention.name == (limit);
+#define RETENTION(name, limit, initial, minimum) ours.name = (limit), is_same = is_same && c->retention.name == (limit);
 #include "coordinator/control/retention.def"
     if (is_same) return NULL;
     struct command *cmd = command_new(COMMAND_RETENTION_SET, wall_ms, node);

@@ -1,16 +1,18 @@
-/* A second worker for each pipeline that remembers something (standby.c): chosen as soon as one can be it, few copies at a time. */
+/* Chooses a standby worker for each stateful instance, and limits the number of concurrent initial syncs. */
 #include "coordinator/control/planner.h"
 
-#define COPY_MS_MAX 60000u             /* 512 MiB at 10 MB/s; after that something is in the way, and another worker is tried */
+/* Timeout for the initial sync, after which another worker is tried. Enough for 512 MiB at 10 MB/s. */
+#define COPY_MS_MAX 60000u
 
-/* They are the first of the list. */
+/* Counts a sync in progress and fails it on timeout. These instances come first in standbys_wanted, so the counts are
+ * complete before new standbys are placed. */
 static void look_at_copy(struct planner *p, const struct instance *instance)
 {
     const struct standby *standby = &instance->standby;
     placement_find(&p->placement, standby->worker)->copies_to++;
     placement_find(&p->placement, instance->current.worker)->copies_from++;
     if (planner_is_past(p, standby->since_ms + COPY_MS_MAX, 2 * COPY_MS_MAX))
-        planner_say(p, instance, standby->worker, standby->epoch, RUN_FAILED, "it was not in sync in time");
+        planner_say(p, instance, standby->worker, standby->epoch, RUN_FAILED, "the standby did not synchronize in time");
 }
 
 static void look_for_one(struct planner *p, const struct instance *instance)
@@ -19,7 +21,8 @@ static void look_for_one(struct planner *p, const struct instance *instance)
     bool is_busy = source->copies_from >= PLACEMENT_COPIES_MAX || source->is_excluded || source->worker->drain != WORKER_REASON_NONE;
     if (is_busy || instance->has_left || !planner_is_past(p, instance->standby.retry_at_ms, 2 * PLANNER_RETRY_MS_MAX)) return;
     if (planner_standby(p, instance)) source->copies_from++;
-    else if (instance_spec(instance)->worker_selector.count == 0) source->copies_from = PLACEMENT_COPIES_MAX;       /* the others would look in vain, too */
+    /* If no worker is available even without a selector, skip the source's other instances too. */
+    else if (instance_spec(instance)->worker_selector.count == 0) source->copies_from = PLACEMENT_COPIES_MAX;
 }
 
 static bool has_two_workers(const struct control *c)

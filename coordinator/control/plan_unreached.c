@@ -1,24 +1,26 @@
-/* A worker that does not reach a connector, while others may: its pipelines move to who does, as planned moves, so that nothing runs
- * twice. Nobody can ask the network, so one of them goes first. Its target says that it is prepared only if it reaches the connector
- * (instance_must_reach); until then the source stays what it is. Once the first one runs, the others follow at once. When a connector is
- * away for all, nothing moves: who waits for it himself is not tried, and who does not reach it never gets prepared. When it returns,
- * everybody gets the time to find that out. */
+/* Moves pipelines off a worker that cannot reach a connector. These are planned moves, so no input is processed twice.
+ *
+ * One pipeline goes first as a probe. Its source is stopped only after the target has reached the connector
+ * (instance_must_reach). Once the probe is running, the other pipelines follow immediately.
+ *
+ * If the connector is down for all workers, no probe succeeds and nothing moves. After the connector recovers, probing
+ * pauses so that all workers have time to reconnect. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
 #include "coordinator/control/planner.h"
 
-#define PROMPT_MS 1000u                /* who runs so soon after its assignment has not waited for a connector to return */
-#define RETURN_MS 2000u                /* twice the pause that a worker makes between two attempts at most */
+#define PROMPT_MS 1000u /* An instance that started within this time of its assignment did not wait for a connector. */
+#define RETURN_MS 2000u /* Pause after a connector recovers. Twice the workers' maximum reconnect delay. */
 
-struct reach {                         /* of one candidate */
-    bool is_unreached;                 /* a pipeline waits for it there */
-    bool is_reached;                   /* a pipeline that uses it runs there */
-    uint64_t proven_at_ms;             /* the last one that was assigned there then runs, and did at once; 0: none */
+struct reach { /* Reachability of a connector from one worker. */
+    bool is_unreached; /* A pipeline on this worker is waiting for the connector. */
+    bool is_reached; /* A running pipeline on this worker uses the connector. */
+    uint64_t proven_at_ms; /* Latest assignment time of a pipeline that started promptly on this worker, or 0. */
 };
-struct planner_reach {                 /* of one connector */
-    uint64_t returned_at_ms;           /* a pipeline that had waited for it runs again; 0: none did */
-    struct reach by[];                 /* candidate */
+struct planner_reach { /* Reachability of a connector from all workers. */
+    uint64_t returned_at_ms; /* Latest time at which a waiting pipeline started running, or 0. */
+    struct reach by[]; /* Indexed by candidate. */
 };
 
 static bool waits_for(const struct waiting *waiting, const char *connector)
@@ -45,8 +47,8 @@ static void look_at(const struct planner *p, struct planner_reach *reach, const 
     if (!is_prompt && other->since_ms > reach->returned_at_ms) reach->returned_at_ms = other->since_ms;
 }
 
-/* By candidate. A connector of the cluster is the same for all that use it, and looked at once in a plan; one that a program declares
- * itself is it only for the replicas of its pipeline, and the caller frees *own. */
+/* Computes the reachability of a connector. The result for a cluster connector is cached for the plan. For a connector
+ * declared in the program, only that pipeline's replicas are considered, and the caller must free *own. */
 static struct planner_reach *look(struct planner *p, const struct instance *instance, const char *connector, struct planner_reach **own)
 {
     bool is_shared = instance_uses(instance, connector);
@@ -91,7 +93,8 @@ static const struct instance *longest_waiting(const struct worker *here, const c
     return longest;
 }
 
-/* Who has waited here for the connector longest goes first; its back-off is that of all. Looked for once in a plan. */
+/* True if the instance has waited longest for the connector on this worker. Only that instance probes, so its backoff
+ * applies to all. The result is cached for the plan. */
 static bool goes_first(struct planner *p, const struct instance *instance, const struct worker *here, const char *connector)
 {
     const struct instance **first = map_get_cstr(&p->first, connector);
@@ -104,21 +107,22 @@ static bool goes_first(struct planner *p, const struct instance *instance, const
     return first[at] == instance;
 }
 
-struct search {                        /* for a worker that reaches what `instance` waits for */
+struct search { /* A search for a worker that can reach the connector that `instance` is waiting for. */
     struct planner *planner;
     const struct instance *instance;
     const struct waiting *waiting;
-    const struct worker *here;         /* where it waits */
+    const struct worker *here; /* The worker on which the instance is waiting. */
     const struct planner_reach *reach;
 };
 
-/* Another pipeline was assigned there after this one began to wait, and ran at once. */
+/* True if another pipeline connected promptly from the candidate after this instance began to wait. */
 static bool is_proven(const struct search *s, uint32_t candidate)
 {
     return s->reach->by[candidate].proven_at_ms >= s->waiting->since_ms;
 }
 
-/* A try on the worker of its standby ends that. Not so soon: the trouble may be the beginning of the end of its own worker. */
+/* Probing the standby's worker would drop the standby. Avoid that early in an outage, because the primary's worker may
+ * be about to fail. */
 static bool is_spared(const struct search *s, const struct worker *worker)
 {
     uint64_t outage_ms = s->planner->in->policy->outage_ms;
@@ -126,8 +130,8 @@ static bool is_spared(const struct search *s, const struct worker *worker)
     return is_standby && !planner_is_past(s->planner, s->instance->current.waiting.since_ms + outage_ms, 2 * outage_ms);
 }
 
-/* Nobody knows. A pipeline that still is at `here` asks before it moves; one that has nowhere to go back to is not sent where it was tried in
- * vain lately. */
+/* True if a candidate with unproven reachability should be tried. An instance that has no source to return to skips
+ * unstable workers and those that recently failed to connect. */
 static bool is_worth_a_try(const struct search *s, uint32_t candidate)
 {
     const struct placement *placement = &s->planner->placement;
@@ -139,7 +143,7 @@ static bool is_worth_a_try(const struct search *s, uint32_t candidate)
     return !is_hopeless && !is_spared(s, there->worker) && (can_ask || !is_doubtful);
 }
 
-/* Marks the candidates of which it is true, but for `here`. Returns whether there are any. */
+/* Marks the candidates, other than the waiting worker, that satisfy `predicate`. Returns true if there are any. */
 static bool mark(const struct search *s, bool *may_go, bool (*is_true)(const struct search *s, uint32_t candidate))
 {
     bool is_any = false;
@@ -150,20 +154,23 @@ static bool mark(const struct search *s, bool *may_go, bool (*is_true)(const str
     return is_any;
 }
 
-/* Others reach the connector from `here`, or it has just returned and everybody is finding that out. */
+/* True if a move is unlikely to help, because other pipelines reach the connector from this worker or it has just
+ * recovered. */
 static bool is_no_matter_of_the_worker(const struct search *s)
 {
     bool has_returned = s->reach->returned_at_ms != 0 && s->planner->in->wall_ms < s->reach->returned_at_ms + RETURN_MS;
     return has_returned || s->reach->by[placement_find(&s->planner->placement, s->here) - s->planner->placement.candidates].is_reached;
 }
 
-/* Another pipeline already left this worker for the same connector: do not wait for the full delay again. */
+/* True if another pipeline already left this worker because of the same connector. The initial delay is then
+ * skipped. */
 static bool has_forerunner(const struct search *s)
 {
     return worker_unreached_at_ms(s->here, s->instance, s->waiting->connector) >= s->waiting->since_ms;
 }
 
-/* A try ends the standby of what runs before an update, and as a rule the broker is away for all: that is left to the last third of its time. */
+/* During an update, a probe drops the previous program's standby, and the broker is usually down for all workers
+ * anyway. In that case, probe only in the last third of the rollout step's timeout. */
 static bool may_try(const struct search *s)
 {
     uint64_t stuck_ms = s->planner->in->policy->stuck_ms;

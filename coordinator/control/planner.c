@@ -1,4 +1,4 @@
-/* Commands and moves of one plan. */
+/* Helpers that add commands and moves to a plan. */
 #include "coordinator/control/planner.h"
 
 #include <stdlib.h>
@@ -53,13 +53,13 @@ void planner_finish(struct planner *p)
     placement_free(&p->placement);
 }
 
-/* Room for one more; grows in the command's memory by doubling. */
+/* Appends a slot for a move. The array is in the command's arena and doubles when full. */
 static struct command_move *add_move(struct command *cmd)
 {
     bool is_loss = cmd->kind == COMMAND_WORKER_LOST;
     struct command_move **items = is_loss ? &cmd->worker_lost.moves.items : &cmd->assigned.moves.items;
     uint32_t *count = is_loss ? &cmd->worker_lost.moves.count : &cmd->assigned.moves.count;
-    if ((*count & (*count - 1)) == 0) {                       /* 0, 1, 2, 4, ..: full */
+    if ((*count & (*count - 1)) == 0) { /* The array is full when the count is 0 or a power of two. */
         struct command_move *grown = command_items(cmd, *count == 0 ? 1 : *count * 2, sizeof *grown);
         if (*count > 0) memcpy(grown, *items, *count * sizeof *grown);
         *items = grown;
@@ -77,7 +77,8 @@ bool planner_has_room(const struct planner *p, const struct command *cmd)
     return moves_count(cmd) < p->in->policy->moves_max;
 }
 
-/* What ran before its update, unless the move is the update's own: its step, or the search for a worker that reaches its connectors. */
+/* Returns the previous program if the move interrupts a pending update, otherwise NULL. Deploy moves and probes are
+ * part of the update, so they use the new program. */
 static const struct program_copy *former_to_take(const struct instance *instance, enum move_reason reason)
 {
     bool is_of_update = reason == MOVE_DEPLOY || reason == MOVE_CONNECTOR_FAILURE;
@@ -99,23 +100,25 @@ void planner_move_to(struct planner *p, struct command *cmd, const struct instan
     };
 }
 
-/* All replicas of its pipeline stand side by side in the group. */
+/* Finds the replicas of the instance's pipeline, which are adjacent in group->instances. */
 static void find_siblings(struct placement_request *request, const struct instance *instance)
 {
     const struct group *group = instance->group;
     bool is_leaving = instance->pipeline >= group->instances.count;
-    uint32_t at = is_leaving ? 0 : instance->pipeline, count = 0;        /* every pipeline before it has an instance at least */
+    /* Each earlier pipeline has at least one instance, so the search can start at the pipeline's index. */
+    uint32_t at = is_leaving ? 0 : instance->pipeline, count = 0;
     while (group->instances.items[at]->pipeline != instance->pipeline) at++;
     while (at + count < group->instances.count && group->instances.items[at + count]->pipeline == instance->pipeline) count++;
     request->siblings = (const struct instance *const *)(const void *)&group->instances.items[at];
     request->siblings_count = count;
 }
 
-/* Where nobody can take what ran before, the update itself is better than nothing. */
+/* Chooses a worker and adds the move. If no worker can run the previous program in a failover or retry, falls back to
+ * the new program. */
 static bool move_as(struct planner *p, struct command *cmd, const struct instance *instance, struct placement_request request,
                     enum move_reason reason)
 {
-    if (!planner_has_room(p, cmd)) return false;       /* the rest comes with the next plan */
+    if (!planner_has_room(p, cmd)) return false; /* The next plan handles the remaining moves. */
     const struct program_copy *former = former_to_take(instance, reason);
     request.pipeline = former == NULL ? instance_spec(instance) : &former->pipeline;
     if (former == NULL) request.instance = instance;

@@ -1,4 +1,4 @@
-/* Inside of planning: one plan in the making. Only plan*.c include this. */
+/* The state and helpers used while building one plan. Private to the plan*.c files. */
 #pragma once
 
 #include "coordinator/control/plan.h"
@@ -6,48 +6,49 @@
 struct planner {
     const struct plan_input *in;
     struct command_list *out;
-    struct placement placement;        /* made when the first rule needs it */
+    struct placement placement; /* Initialized on first use. */
     bool has_placement;
-    bool is_starting_up;               /* no leader or no ready worker has been up for state_wait_ms (plan.c) */
-    uint32_t deaths;                   /* to be added to what is moved now (quarantine.c) */
-    struct command *moves;             /* the ASSIGNED that collects moves; NULL before the first */
-    struct map reached;                /* connector -> who reaches it, by candidate (plan_unreached.c) */
-    struct map first;                  /* connector -> who has waited for it longest, by candidate (plan_unreached.c) */
+    bool is_starting_up; /* True until both the leader and a ready worker have been up for state_wait_ms. */
+    uint32_t deaths; /* Out-of-memory crashes not yet counted for the instances being moved. */
+    struct command *moves; /* The ASSIGNED command that collects moves, or NULL. */
+    struct map reached; /* Caches each connector's reachability per candidate. */
+    struct map first; /* Caches each connector's longest-waiting instance per candidate. */
 };
 
-/* The placement of this plan, made when it is needed first. */
+/* Returns the plan's placement, initializing it on first use. */
 struct placement *planner_placement(struct planner *p);
-/* A deadline further away than it can have been set means that the wall clock was set back: it does not hold anything up. */
+/* True if a wall-clock deadline has passed. A deadline more than `horizon_ms` ahead also counts as passed, because the
+ * clock must have been set back. */
 bool planner_is_past(const struct planner *p, uint64_t deadline_ms, uint64_t horizon_ms);
-#define PLANNER_RETRY_MS_MAX 30000u    /* what failed again and again waits so long at most */
-/* A new command at the end of the plan. */
+#define PLANNER_RETRY_MS_MAX 30000u /* Maximum retry backoff. */
+/* Appends a new command to the plan. */
 struct command *planner_command(struct planner *p, enum command_kind kind);
-/* The ASSIGNED of this plan. It is added when it has moves, by planner_finish. */
+/* Returns the plan's ASSIGNED command. planner_finish appends it if it contains any moves. */
 struct command *planner_moves(struct planner *p);
-/* Adds a move to `cmd` (WORKER_LOST or ASSIGNED) if somebody can take the instance. The placement must exist. */
+/* Adds a move to `cmd` (WORKER_LOST or ASSIGNED) if there is an eligible worker. Call planner_placement first. */
 void planner_move(struct planner *p, struct command *cmd, const struct instance *instance, const struct worker *stay,
                   const struct worker *avoid, enum move_reason reason);
-/* Adds a move, for a connector that the instance does not reach, to the best of these candidates, if one of them can take it. */
+/* Adds a move to the best eligible candidate in `allowed`, for an instance that cannot reach `connector`. */
 void planner_move_among(struct planner *p, struct command *cmd, const struct instance *instance, const bool *may_go, const char *connector);
-bool planner_has_room(const struct planner *p, const struct command *cmd);         /* for one more move, in this plan */
-/* Adds it with a given target, room or not, and what it takes along (instance_former). */
+bool planner_has_room(const struct planner *p, const struct command *cmd); /* True if another move fits into `cmd`. */
+/* Adds a move to `target` without checking capacity. The move uses the previous program if it interrupts an update. */
 void planner_move_to(struct planner *p, struct command *cmd, const struct instance *instance, const struct worker *target,
                      enum move_reason reason);
-/* Says for a worker what that should have said by now. `error` may be NULL. */
+/* Adds a status report on behalf of a worker that did not report in time. `error` may be NULL. */
 void planner_say(struct planner *p, const struct instance *instance, const struct worker *worker, uint64_t epoch, enum run_state state, const char *error);
-/* Adds a standby of it, if one of the other workers can be that. */
+/* Assigns a standby to the instance. Returns false if no worker is eligible or the command is full. */
 bool planner_standby(struct planner *p, const struct instance *instance);
 void planner_finish(struct planner *p);
 
 /* ---- plan_balance.c ---- */
-/* Moves some pipelines to a worker that has had much less to do than others for long. */
+/* Moves a few pipelines to workers that have been underloaded for a long time. */
 void plan_balance(struct planner *p);
 
 /* ---- plan_standby.c ---- */
-/* A second worker for what remembers something. */
+/* Assigns standbys to stateful instances that lack one. */
 void plan_standbys(struct planner *p);
 
-/* ---- plan_unreached.c ---- */
-/* Its worker, or the target of its move, says that it waits for a connector: moves it to one that reaches it, if there is one. Not due:
- * only after one that has left that worker since then, and runs. */
+/* ---- plan_unreachable.c ---- */
+/* Tries to move an instance that is waiting for a connector to a worker that can reach it. Unless `is_due` is set, the
+ * instance moves only after another pipeline has left the same worker successfully. */
 void plan_unreached(struct planner *p, const struct instance *instance, bool is_due);

@@ -1,4 +1,4 @@
-/* Copies, comparisons and the table of programs. */
+/* Copies, compares and serializes programs. */
 #include "coordinator/control/program_copy.h"
 
 #include <stdlib.h>
@@ -56,7 +56,7 @@ bool program_view_uses(struct program_view view, const char *connector)
     return false;
 }
 
-/* ---- contents of connectors ---- */
+/* ---- connector settings ---- */
 
 const struct connector_spec *connector_list_find(const struct connector_list *list, const char *name)
 {
@@ -73,7 +73,7 @@ void connector_list_add(struct connector_list *list, const struct connector_spec
     list->count++;
 }
 
-/* ---- owning ---- */
+/* ---- copying ---- */
 
 const struct fields *program_copy_fields(void)
 {
@@ -97,7 +97,7 @@ const struct fields *program_copy_fields(void)
     return &table;
 }
 
-/* The shell borrows everything for the copy; the casts add no writing. */
+/* Builds a shallow copy and then deep-copies it. Casting away const is safe because the shallow copy is only read. */
 struct program_copy *program_copy_of(struct program_view view)
 {
     struct program_copy shell = { .pipeline = *view.pipeline, .connectors = *view.connectors,
@@ -120,7 +120,7 @@ bool program_views_same(struct program_view a, struct program_view b)
     return true;
 }
 
-/* ---- those that a broker session may remember ---- */
+/* ---- previous programs whose subscriptions may remain in the broker session ---- */
 
 void program_list_add(struct program_list *list, struct program_copy *program, uint32_t count_max)
 {
@@ -137,7 +137,7 @@ void program_list_add(struct program_list *list, struct program_copy *program, u
     }
     list->items = mem_realloc_array(list->items, list->count + 1, sizeof *list->items);
     list->items[list->count++] = *program;
-    free(program);                       /* the shell */
+    free(program); /* The list now owns the fields. */
 }
 
 void program_list_free(struct program_list *list)

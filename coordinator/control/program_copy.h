@@ -1,6 +1,6 @@
-/* What an instance runs, apart from the active spec of its group: the program of an older version that it has not left yet, or an
- * older content of a connector. Only instances that differ from the active version hold one, and so does the source of a move whose target gets
- * another program. */
+/* Copies and views of a program, meaning a pipeline definition together with its connector settings. An instance holds
+ * a copy only while it differs from its group's active version or uses older connector settings. The source of a move
+ * also holds one if the target gets a different program. */
 #pragma once
 
 #include "coordinator/control/connector_spec.h"
@@ -11,14 +11,14 @@ struct connector_list {
     uint32_t count;
 };
 
-struct program_copy {                       /* owned by its instance */
+struct program_copy { /* Owned by an instance. */
     struct spec_pipeline pipeline;
-    struct text_list connectors;       /* cluster connectors it uses */
-    char *dead_letter_connector;       /* NULL: none */
+    struct text_list connectors; /* Names of the cluster connectors that the program uses. */
+    char *dead_letter_connector; /* May be NULL. */
     char *dead_letter_topic;
-    struct connector_list contents;    /* of those whose stored content is newer than what it runs with */
-    uint32_t version;                  /* of the group, when it was assigned */
-    bool is_draining;                  /* it has given up its subscriptions */
+    struct connector_list contents; /* Older connector settings that override the stored ones. */
+    uint32_t version; /* Group version at the time of assignment. */
+    bool is_draining; /* The replica has unsubscribed. */
 };
 
 struct program_list {
@@ -26,32 +26,35 @@ struct program_list {
     uint32_t count;
 };
 
-struct program_view {                  /* the same without owning it */
+struct program_view { /* A borrowed view with the same fields as program_copy. */
     const struct spec_pipeline *pipeline;
     const struct text_list *connectors;
     const char *dead_letter_connector;
     const char *dead_letter_topic;
-    const struct connector_list *contents;       /* NULL: all as they are stored */
+    const struct connector_list *contents; /* NULL if the stored settings apply to all connectors. */
     uint32_t version;
     bool is_draining;
 };
 
 struct program_view program_view_of(const struct program_copy *program);
-/* Of pipeline `at` of a spec with the connectors that its programs use. */
+/* Returns a view of the pipeline at index `at`. `connectors` has one list per pipeline. */
 struct program_view program_view_in(const struct spec *spec, const struct text_list *connectors, uint32_t at);
-/* Names and texts alone, not the contents of connectors. */
+/* Compares pipeline definitions and connector names, but not connector settings. */
 bool program_views_equal(struct program_view a, struct program_view b);
 bool program_view_uses(struct program_view view, const char *connector);
-/* The contents of connectors too, and what is draining is not the same as what is not. */
+/* Like program_views_equal, but also compares connector settings and `is_draining`. */
 bool program_views_same(struct program_view a, struct program_view b);
 struct program_copy *program_copy_of(struct program_view view);
-void program_copy_free(struct program_copy *program);                                /* NULL allowed */
+void program_copy_free(struct program_copy *program); /* Accepts NULL. */
 
-/* Oldest first, each program once. Above count_max (from 2) the second oldest goes: what ran before all of them is the surest. */
-void program_list_add(struct program_list *list, struct program_copy *program, uint32_t count_max);          /* takes it */
+/* Takes ownership of `program` and appends it unless it is a duplicate. `count_max` must be at least 2. A full list
+ * evicts its second entry, because the first is the last program known to have run. */
+void program_list_add(struct program_list *list, struct program_copy *program, uint32_t count_max);
 void program_list_free(struct program_list *list);
 
-const struct connector_spec *connector_list_find(const struct connector_list *list, const char *name);       /* NULL: missing */
-void connector_list_add(struct connector_list *list, const struct connector_spec *spec);                     /* unless the name is there */
+/* Returns NULL if not found. */
+const struct connector_spec *connector_list_find(const struct connector_list *list, const char *name);
+/* Adds a copy unless the name is already in the list. */
+void connector_list_add(struct connector_list *list, const struct connector_spec *spec);
 
 const struct fields *program_copy_fields(void);

@@ -1,15 +1,15 @@
-/* Who makes workers run out of memory. A worker that dies so is evidence against all that it ran: nobody can see more. What was on board
- * of several such deaths in a row is suspected more than what was on one, so the suspects are kept apart when they are placed again
- * (placement.h), until one of them is left alone with its count:
+/* Identifies pipelines that make workers run out of memory. A single crash does not reveal the cause, so all instances
+ * on the worker become suspects. Placement spreads them over different workers until one stands out.
  *
- *  - each death out of memory adds one to the `deaths` of everything on board; what had run for QUARANTINE_ACQUITTED_MS began anew.
- *  - Who is the only one on board with QUARANTINE_DEATHS or more is responsible: it goes into quarantine.
- *  - If there are several, none does, unless one of them had that many before: it was on trial. From then on they are on trial, which
- *    means that no two of them share a worker, if need be one after the other: the next death names the one that was there.
- *  - Whoever is found explains the deaths so far: nothing of them is held against the others any more.
+ * - Each out-of-memory crash increments the count of every instance on the worker. The count resets after an instance
+ *   has run for QUARANTINE_CLEAR_MS.
+ * - If exactly one instance on the worker has reached QUARANTINE_OOM_COUNT, it is quarantined.
+ * - If several have, they become prime suspects. Prime suspects never share a worker, even if they must run one at a
+ *   time, so the next crash identifies the cause.
+ * - Quarantining an instance resets the counts of all others.
  *
- * Deaths of other causes count for nothing: a worker that is killed says nothing about its pipelines. Out of quarantine comes what an
- * operator releases, and what gets a new program. */
+ * Crashes with other causes are ignored. An instance leaves quarantine when an operator releases it or its program
+ * changes. */
 #include "common/base/mem.h"
 #include "coordinator/control/machine.h"
 
@@ -37,9 +37,9 @@ void quarantine_forget(struct change *change, struct instance *instance)
 }
 
 struct verdict {
-    struct instance *only;             /* with QUARANTINE_DEATHS or more */
-    uint32_t count;                    /* of such */
-    struct instance *tried;            /* was on trial before */
+    struct instance *only; /* The last instance found that reached QUARANTINE_OOM_COUNT. */
+    uint32_t count; /* Number of instances that reached QUARANTINE_OOM_COUNT. */
+    struct instance *tried; /* An instance that was a prime suspect before this crash. */
     uint32_t tried_count;
 };
 
@@ -62,7 +62,7 @@ static bool ran_here(const struct instance *instance)
 
 static void isolate(struct change *change, struct instance *instance)
 {
-    static const char why[] = "workers ran out of memory with it again and again; change it, or release it";
+    static const char why[] = "workers repeatedly ran out of memory while running this pipeline; update it, or release it from quarantine";
     if (rollout_failed(change, instance, why)) return;
     handover_step(change, instance, HANDOVER_GIVEN_UP);
     instance_end_move(change, instance, why);

@@ -1,4 +1,5 @@
-/* Reading a snapshot: a new state is built line by line and takes the old one's place only when all of it was good. */
+/* Restores a snapshot. A new state is built line by line and replaces the old one only if the whole snapshot is
+ * valid. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -19,7 +20,7 @@ static int put_new(struct map *map, const char *key, void *value)
 
 static int read_control(struct control *c, const struct json *line)
 {
-    fields_free(control_fields(), c);                  /* there might be two such lines */
+    fields_free(control_fields(), c); /* Avoids a leak if this line appears twice. */
     int rc = fields_read(line, control_fields(), c, NULL);
     if (rc == 0 && control_format_is_obsolete(c->format)) return ERR_OBSOLETE;
     return rc == 0 && c->format > CONTROL_FORMAT ? ERR_UNSUPPORTED : rc;
@@ -125,7 +126,7 @@ static int read_base(struct group *group, const struct json *base)
     return rc;
 }
 
-/* Each instance has a line of its own: all groups together cannot have more of them than the snapshot has lines. */
+/* Each instance has its own line, so `lines_left` bounds the instance count that a corrupt group can claim. */
 static int read_group_body(struct group *group, const struct json *line, uint32_t *lines_left)
 {
     int rc = fields_read(line, group_fields(), group, NULL);
@@ -209,7 +210,7 @@ static int read_instance(struct control *c, const struct json *line)
     return rc;
 }
 
-/* The node of the instance in a list of the worker; NULL: it does not belong there. */
+/* Returns the instance's node for one of the worker's lists, or NULL if the instance does not belong in that list. */
 typedef struct list *(*node_fn)(struct instance *instance, const struct worker *worker);
 static struct list *assigned_node(struct instance *instance, const struct worker *worker)
 {
@@ -258,7 +259,7 @@ static int read_attention(struct control *c, const struct json *line)
     return 0;
 }
 
-/* ---- the whole ---- */
+/* ---- reading and validating the whole snapshot ---- */
 
 static const struct {
     const char *type;
@@ -283,7 +284,7 @@ static int read_line(struct control *c, struct text source, uint32_t *lines_left
     return rc == 0 || rc == ERR_UNSUPPORTED || rc == ERR_OBSOLETE ? rc : ERR_CORRUPT;
 }
 
-/* Everything refers to something that is there. */
+/* Checks that no instance is missing and that list memberships match the instances' fields. */
 static int check_whole(const struct control *c)
 {
     MAP_EACH(entry, &c->groups) {
@@ -317,7 +318,8 @@ static bool is_end(const struct json *line, struct text body)
            json_u64_or(line, "lines", UINT64_MAX) == count_lines(body);
 }
 
-/* The last line vouches for those before it: a file cut short or changed is not read at all. */
+/* Verifies the line count and hash in the last line, so that a truncated or modified snapshot is rejected before
+ * parsing. */
 static int check_end(struct text snapshot, struct text *body)
 {
     if (snapshot.length == 0 || snapshot.data[snapshot.length - 1] != '\n') return ERR_CORRUPT;
@@ -345,7 +347,7 @@ static int read_body(struct control *c, struct text body)
     return rc == 0 ? check_whole(c) : rc;
 }
 
-/* The new head joins the old ring, then the old head leaves. */
+/* Moves a circular list from `old_head` to `head`. */
 static void relink(struct list *head, struct list *old_head)
 {
     list_init(head);
@@ -353,7 +355,7 @@ static void relink(struct list *head, struct list *old_head)
     list_remove(old_head);
 }
 
-/* `c` keeps its address, so the heads of lists inside it are linked anew. */
+/* Moves `fresh` into `c` and frees the old state. The embedded list heads change address and must be relinked. */
 static void replace(struct control *c, struct control *fresh)
 {
     struct control old = *c;

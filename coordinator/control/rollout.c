@@ -1,12 +1,13 @@
-/* Updates of a group, one instance after the other in spec order (section 3.2 of docs/api.md). Who has not had its turn keeps the
- * program that it runs (instance.program). An apply that ends a step starts the next one, so the log alone drives a rollout, and whoever
- * leads only has to notice that a step takes too long.
+/* Rolling updates of a pipeline group. Instances are updated one at a time in spec order, and each keeps its old
+ * program (instance.program) until its step. The command that completes one step starts the next, so the leader only
+ * has to detect timeouts.
  *
- * An update does not touch what runs until it reaches its brokers, and what runs comes first: if its worker is lost, restarted or drained
- * meanwhile, the instance runs elsewhere what it ran before (rollout_put_off), and then its turn goes on (rollout_go_on).
+ * The previous program keeps running until the new one has reached its brokers. If the worker is lost, restarted or
+ * drained before that, the previous program is started again first (rollout_postpone). The update then continues
+ * (rollout_resume).
  *
- * `base` is what the group returns to: the last version that was rolled out whole, with the connectors' contents of that time. An
- * update during a rollout supersedes it, but not its base. */
+ * group.base is the rollback target: the last fully deployed version with its connector settings. A new update
+ * supersedes a rollout in progress but keeps its base. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -14,7 +15,7 @@
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
-#define NOWHERE UINT32_MAX               /* instance.pipeline of one that leaves: its pipeline is in no spec any more */
+#define NOWHERE UINT32_MAX /* Value of instance.pipeline for an instance that is not in the active spec. */
 
 void rollout_base_free(struct rollout_base *base)
 {
@@ -25,7 +26,8 @@ void rollout_base_free(struct rollout_base *base)
     free(base);
 }
 
-/* With the contents of connectors that its instances run with: after a change that was taken back they are older than the stored ones. */
+/* Returns the group's rollback target, creating it if needed. It records the connector settings in use, which are older
+ * than the stored ones after a rollback. */
 static struct rollout_base *base_of(struct group *group)
 {
     if (group->base != NULL) return group->base;
@@ -52,7 +54,7 @@ void rollout_take_base(struct group *group)
     group->connectors = NULL;
 }
 
-/* ---- who has to roll ---- */
+/* ---- selecting the instances to update ---- */
 
 static uint32_t find_place(const struct spec *spec, const struct map *at, const struct instance *instance)
 {
@@ -65,19 +67,21 @@ static void index_pipelines(struct map *at, const struct spec *spec)
     for (uint32_t i = 0; i < spec->pipelines.count; i++) map_put_cstr(at, spec->pipelines.items[i].name, &spec->pipelines.items[i]);
 }
 
-/* It stays with the program that it has, whatever the active version of its group becomes. */
+/* Copies the instance's program so that changes to the group's spec do not affect it. */
 static void pin_program(struct instance *instance)
 {
     if (instance->program == NULL) instance->program = program_copy_of(instance_program(instance));
 }
 
-/* It shall run another program now. Until that has subscribed, its broker session may hold what this one subscribed to. */
+/* Records the program that is being replaced. Its subscriptions may remain in the broker session until the new program
+ * subscribes. */
 static void add_previous(const struct control *c, struct instance *instance)
 {
     if (instance->last_epoch > 0) program_list_add(&instance->previous, program_copy_of(instance_program(instance)), c->retention.former_programs);
 }
 
-/* It is about to get another program. What its worker was told stays what it is until that gets a new epoch. */
+/* Saves the current assignment's program before the desired program changes. An assignment must not change within its
+ * epoch. */
 static void fix_current_program(struct change *change, struct instance *instance)
 {
     if (instance->current.program != NULL || instance->current.worker == NULL) return;
@@ -99,7 +103,8 @@ static bool is_unstarted(const struct instance *instance)
 bool instance_must_update(const struct instance *instance, struct program_view next)
 {
     bool has_old_contents = instance->program != NULL && instance->program->contents.count > 0;
-    bool is_on_its_way = instance->program != NULL && instance->status != INSTANCE_RUNNING;      /* what its session subscribes to is not known */
+    /* The subscriptions of an instance that is not running are unknown. */
+    bool is_on_its_way = instance->program != NULL && instance->status != INSTANCE_RUNNING;
     return instance_is_draining(instance) || has_old_contents || is_on_its_way || !program_views_equal(instance_program(instance), next);
 }
 
@@ -132,7 +137,7 @@ void rollout_keep(struct group *group, const struct spec *spec, const struct tex
 
 /* ---- steps ---- */
 
-/* By its program or its connectors. That no worker is there is no such trouble. */
+/* True if the instance is down because of its program or connectors. Lack of a worker does not count. */
 static bool is_in_trouble(const struct instance *instance)
 {
     return instance->current.waiting.error != NULL || (instance->status == INSTANCE_FAILED && instance->failures > 0);
@@ -156,7 +161,7 @@ static void update(struct change *change, struct instance *instance)
     standby_after_update(change, instance, &standby, source);
 }
 
-/* Its worker was lost or restarted, or is stopped for another one, and it is about to run again. */
+/* True if the instance is about to start again after a failover, worker restart or move. */
 static bool is_arriving(const struct instance *instance)
 {
     const struct assignment *next = instance_next(instance);
@@ -172,7 +177,7 @@ static void start(struct change *change, struct instance *instance)
     if (!is_arriving(instance)) update(change, instance);
 }
 
-/* Its turn has come, and first it is to run what ran before. */
+/* True if the instance's rollout step has started but is waiting for the previous program to run. */
 static bool is_put_off(const struct instance *instance)
 {
     return instance->roll == ROLL_STARTED && instance->program != NULL && !instance->has_left;
@@ -202,13 +207,14 @@ static bool is_complete(const struct group *group, const char *pipeline)
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
-        if (instance->pipeline == NOWHERE) break;              /* the leaving are last */
+        if (instance->pipeline == NOWHERE) break; /* Instances that are being removed come last. */
         if (instance->status != INSTANCE_RUNNING && strcmp(instance_spec(instance)->name, pipeline) == 0) return false;
     }
     return true;
 }
 
-/* A replica that leaves has values that the others take over only when they run the program without it. */
+/* Starts draining removed replicas. A replica must keep handling its partitions until all remaining replicas run with
+ * the new count. */
 static void let_go(struct change *change, const struct group *group)
 {
     cut_go_on(change, group);
@@ -218,7 +224,8 @@ static void let_go(struct change *change, const struct group *group)
     }
 }
 
-/* A pipeline that goes takes its broker sessions with it. Replicas have theirs to work off, unless they have done so. */
+/* Deletes the instances of removed pipelines, and replicas that have already drained. Other removed replicas must drain
+ * their broker sessions first. */
 static void remove_leaving(struct change *change, struct group *group)
 {
     struct map at = { 0 };
@@ -246,8 +253,8 @@ static void finish(struct change *change, struct group *group)
     group->base = NULL;
 }
 
-/* A replica that is new, or comes back, takes over values of the partition key from those with lower numbers, and from no others: it has
- * to be there before they let go. */
+/* Partitioned replicas are updated from the highest number down. A new replica takes partitions only from
+ * lower-numbered replicas, and must be running before they release them. */
 static bool must_go_before(const struct instance *instance, const struct instance *next)
 {
     return instance->pipeline == next->pipeline && instance_spec(instance)->partition_key != NULL;
@@ -258,8 +265,8 @@ static bool is_dealt_out(const struct spec_pipeline *pipeline)
     return pipeline->replicas > 1 && pipeline->partition_key == NULL;
 }
 
-/* The last replica without a key subscribes by itself: who still shares with it then has its events a second time. So those that leave
- * do it before, each in a step of its own; until its turn the one that stays gets what was theirs. */
+/* Returns a removed replica that must unsubscribe before `next` is updated, or NULL. When `next` switches from a shared
+ * to a plain subscription, any replica left in the shared subscription would process duplicates. */
 static struct instance *must_leave_before(const struct group *group, const struct instance *next)
 {
     bool ends_share = next->status == INSTANCE_RUNNING && is_dealt_out(instance_spec(next)) && !is_dealt_out(&group->spec->pipelines.items[next->pipeline]);
@@ -307,11 +314,11 @@ void rollout_begin(struct change *change, struct group *group)
     step(change, group);
 }
 
-/* Its step is over. */
+/* Advances the rollout when an instance reports that it is running. */
 void rollout_running(struct change *change, struct instance *instance)
 {
     struct group *group = instance->group;
-    if (is_put_off(instance)) return;                  /* rollout_go_on follows */
+    if (is_put_off(instance)) return; /* rollout_resume starts the postponed update. */
     if (instance->roll == ROLL_STARTED) {
         instance->roll = instance->has_left ? ROLL_DRAINING : ROLL_NONE;
         group->rollout.done += !instance->has_left;
@@ -323,7 +330,7 @@ void rollout_running(struct change *change, struct instance *instance)
 
 /* ---- connectors ---- */
 
-/* The program has run with the old content. */
+/* Pins the old settings of a connector in `program` if the program uses it. */
 static void stay_with(struct program_copy *program, const struct connector_spec *old)
 {
     if (program != NULL && program_view_uses(program_view_of(program), old->name)) connector_list_add(&program->contents, old);
@@ -344,7 +351,8 @@ static void connector_changes(struct change *change, struct instance *instance, 
     if (instance->roll == ROLL_NONE) instance->roll = ROLL_WAITING;
 }
 
-/* What the first of its users runs with: older than `old` if the last change was taken back. */
+/* Returns the connector settings that the group actually uses. They predate `old` if the last change was rolled
+ * back. */
 static const struct connector_spec *content_in_use(const struct group *group, const struct connector_spec *old)
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
@@ -362,7 +370,7 @@ static bool is_used(const struct group *group, const char *connector)
     return false;
 }
 
-/* Also where only the base uses it, and what still runs that. */
+/* The old settings are saved even if only the rollback target or a previous program uses the connector. */
 void rollout_connector(struct change *change, struct group *group, const struct connector_spec *old)
 {
     bool has_users = is_used(group, old->name);
@@ -387,20 +395,20 @@ void rollout_connector_again(struct change *change, struct group *group, const c
         lagging++;
     }
     if (lagging == 0) return;
-    (void)base_of(group);                          /* while all still have the older content */
+    (void)base_of(group); /* Capture the rollback target while the instances still have the old settings. */
     rollout_begin(change, group);
 }
 
-/* ---- the way back ---- */
+/* ---- rollback ---- */
 
 struct back {
     struct change *change;
     struct group *group;
     struct rollout_base *base;
-    const struct spec *spec;           /* to return to; as the active one when only a connector changed */
+    const struct spec *spec; /* The spec to restore. This is the active spec if only a connector changed. */
     const struct text_list *connectors;
-    struct map at;                     /* name -> its pipeline of `spec` */
-    const struct instance *failed;     /* its worker runs nothing of it any more, whatever it was to run */
+    struct map at; /* Maps names to the pipelines of `spec`. */
+    const struct instance *failed; /* The instance that caused the rollback. It is always restarted. */
 };
 
 static bool uses_old_content(const struct back *back, struct program_view view)
@@ -429,7 +437,8 @@ static void give_program(const struct back *back, struct instance *instance)
             connector_list_add(&instance->program->contents, &back->base->contents.items[i]);
 }
 
-/* It has no place in the base. A replica that has run has a broker session to work off; the one that failed has not. */
+/* True if an instance that is not in the restored spec must drain its broker session. This applies only to replicas
+ * that have run. */
 static bool may_drain(const struct back *back, const struct instance *instance)
 {
     if (instance->status == INSTANCE_STOPPED) return false;
@@ -438,7 +447,8 @@ static bool may_drain(const struct back *back, const struct instance *instance)
     return has_run && !is_unstarted(instance) && map_get_cstr(&back->at, instance_spec(instance)->name) != NULL;
 }
 
-/* Removes what the base does not know, and marks by ROLL_WAITING what has to return. */
+/* Removes or retires instances that are not in the restored spec. Marks those that must be reverted with
+ * ROLL_WAITING. */
 static void sort_out(struct back *back)
 {
     struct group *group = back->group;
@@ -447,7 +457,7 @@ static void sort_out(struct back *back)
         struct instance *instance = group->instances.items[i];
         uint32_t place = find_place(back->spec, &back->at, instance);
         if (place == NOWHERE && !may_drain(back, instance)) {
-            instance_remove(back->change, instance, "its group returned to a version without it");
+            instance_remove(back->change, instance, "the group was rolled back to a version without this pipeline");
             continue;
         }
         mem_replace(&instance->preferred_worker, NULL);
@@ -530,7 +540,8 @@ bool rollout_failed(struct change *change, struct instance *instance, const char
     if (instance->roll != ROLL_STARTED) return false;
     if (instance->was_down) {
         if (is_put_off(instance)) update(change, instance);
-        rollout_running(change, instance);         /* its former program is no remedy: the others go on without it */
+        /* The previous program was down too, so a rollback would not help. Continue the rollout. */
+        rollout_running(change, instance);
         return false;
     }
     struct back back = { .change = change, .group = group, .base = base_of(group), .failed = instance };
@@ -559,6 +570,6 @@ int apply_rollout_failed(struct change *change, const struct command_rollout_fai
     struct instance *instance = control_instance(change->c, cmd->pipeline_id);
     if (instance == NULL) return ERR_NOT_FOUND;
     if (instance->roll != ROLL_STARTED || instance->rolled_at_ms != cmd->rolled_at_ms) return ERR_STALE;
-    (void)rollout_failed(change, instance, cmd->error == NULL ? "given up" : cmd->error);
+    (void)rollout_failed(change, instance, cmd->error == NULL ? "aborted" : cmd->error);
     return 0;
 }

@@ -1,4 +1,4 @@
-/* Pipelines per ready worker, held against two thresholds. */
+/* Compares the average number of pipelines per ready worker with the scaling thresholds. */
 #include "coordinator/control/scaling.h"
 
 static uint32_t clamp(uint32_t value, uint32_t min, uint32_t max)
@@ -7,7 +7,7 @@ static uint32_t clamp(uint32_t value, uint32_t min, uint32_t max)
     return value > max ? max : value;
 }
 
-/* As many workers as bring the average to `threshold` or below. */
+/* Returns the number of workers needed to keep the average load at or below `threshold`. */
 static uint32_t workers_for(uint32_t pipelines, double threshold)
 {
     double exact = threshold > 0 ? pipelines / threshold : 0;

@@ -1,14 +1,14 @@
-/* Advice on the number of workers, from the policy and the present load. */
+/* Recommends a number of workers based on the scaling policy and the current load. */
 #pragma once
 
 #include "coordinator/control/state.h"
 
 struct scaling_advice {
     enum scaling_action action;
-    uint32_t current_workers;          /* ready ones */
+    uint32_t current_workers; /* Number of ready workers. */
     uint32_t target_workers;
-    const char *reason;                /* static */
+    const char *reason; /* Static string. */
     double pipelines_per_worker;
-    uint32_t pipelines;                /* instances */
+    uint32_t pipelines; /* Number of instances, counting each replica. */
 };
 void scaling_advise(const struct control *c, struct scaling_advice *out);

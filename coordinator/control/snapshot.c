@@ -1,4 +1,5 @@
-/* Writing: one JSON object per line; its member "t" says what it is. Also the state hash, which is the hash of those lines. */
+/* Writes snapshots. Each line is a JSON object whose "t" field gives its type. The state hash is computed over the same
+ * lines. */
 #include "coordinator/control/snapshot.h"
 
 #include <inttypes.h>
@@ -40,7 +41,7 @@ static void write_plain(struct writer *writer, const char *type, const struct fi
     end(writer);
 }
 
-/* A spec and the connectors that its programs use, as two members. */
+/* Writes the "spec" and "connectors" fields. */
 static void write_spec(struct json_writer *w, const struct spec *spec, const struct text_list *connectors)
 {
     struct text_builder text = { 0 };
@@ -76,7 +77,8 @@ static void write_group(struct writer *writer, const struct group *group)
 static uint32_t place_in_group(const struct instance *instance)
 {
     const struct group *group = instance->group;
-    uint32_t at = instance->pipeline < group->instances.count ? instance->pipeline : 0;      /* right unless there are replicas before it */
+    /* The pipeline index is a lower bound for the instance's position. */
+    uint32_t at = instance->pipeline < group->instances.count ? instance->pipeline : 0;
     while (group->instances.items[at] != instance) at++;
     return at;
 }
@@ -105,7 +107,7 @@ static void write_instance(struct writer *writer, const struct instance *instanc
     end(writer);
 }
 
-/* node_at: where their nodes lie in an instance. */
+/* Writes the ids of a list of instances. `node_offset` is the offset of the list node in struct instance. */
 static void write_ids(struct writer *writer, const char *key, const struct list *instances, size_t node_at)
 {
     json_field_array(&writer->w, key);
@@ -113,7 +115,7 @@ static void write_ids(struct writer *writer, const char *key, const struct list 
     json_end_array(&writer->w);
 }
 
-/* The order of a worker's lists is part of the state: apply walks them. */
+/* The order of a worker's lists must be preserved because apply iterates over them. */
 static void write_lists(struct writer *writer, const struct worker *worker)
 {
     if (worker_load(worker) == 0) return;
@@ -125,7 +127,7 @@ static void write_lists(struct writer *writer, const struct worker *worker)
     end(writer);
 }
 
-/* The order in which the planner looks: without it a restored leader would plan the same in another order. */
+/* Preserves the order of control.attention, so that a restored leader produces identical plans. */
 static void write_attention(struct writer *writer, const struct control *c)
 {
     begin(writer, "attention");

@@ -1,12 +1,12 @@
-/* The whole state as bytes: one JSON object per line, in an order that is the same on every coordinator, closed by a line with
- * the number of lines and their hash. Reading needs memory for one line at a time. */
+/* Snapshots of the replicated state. A snapshot has one JSON object per line, in the same order on every coordinator.
+ * The last line contains the line count and a hash. Lines are parsed one at a time to limit memory use. */
 #pragma once
 
 #include "common/base/bytes.h"
 #include "coordinator/control/state.h"
 
-/* Appends. */
+/* Appends a snapshot of `c` to *out. */
 void control_snapshot(const struct control *c, struct bytes_buffer *out);
-/* Replaces the whole state of `c` (pointers into it become invalid). An error leaves it untouched:
- * ERR_CORRUPT, ERR_UNSUPPORTED (the format is too new) or ERR_OBSOLETE (too old). */
+/* Replaces the state in `c`, which invalidates all pointers into it. On error the state is unchanged. Returns 0,
+ * ERR_CORRUPT, ERR_UNSUPPORTED (format too new) or ERR_OBSOLETE (format too old). */
 MUST_CHECK int control_restore(struct control *c, struct bytes snapshot);

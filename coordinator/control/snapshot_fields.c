@@ -1,4 +1,5 @@
-/* One row per replicated member. What is derived (lists, counts, back references) is not here: restoring rebuilds it. */
+/* Lists the replicated fields of each struct. Derived data such as lists, counts and back references is rebuilt on
+ * restore. */
 #include "coordinator/control/snapshot_fields.h"
 
 #define TEXT_FIELD(member) { #member, FIELD_TEXT, offsetof(self, member), NULL, NULL }
@@ -30,7 +31,7 @@ const struct fields *retention_fields(void)
 {
     typedef struct retention self;
     static const struct field list[] = {
-#define KEPT(name, limit, first, least) U32_FIELD(name),
+#define RETENTION(name, limit, initial, minimum) U32_FIELD(name),
 #include "coordinator/control/retention.def"
     };
     static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };

@@ -1,4 +1,5 @@
-/* Tables of the structs of the state, for the snapshot, the hash and freeing. References to other objects are written beside them. */
+/* Field tables used to serialize, hash and free the state's structs. References between objects are written separately
+ * by snapshot.c. */
 #pragma once
 
 #include "coordinator/control/state.h"

@@ -1,4 +1,4 @@
-/* Reading checks one field at a time and names it by its path ("pipelines[2].source"); nothing is stored before all is well. */
+/* Parses and validates specs. Errors identify the field by its path, such as "pipelines[2].source". */
 #include "coordinator/control/spec.h"
 
 #include <stdio.h>
@@ -11,23 +11,24 @@
 
 struct reader {
     struct text_builder *why;
-    bool is_stored;                    /* it was accepted once, perhaps by another version: only its structure counts */
-    char where[64];                    /* "", "pipelines[3].", "dead_letter." */
+    bool is_stored; /* The spec was accepted earlier, possibly by another version. Check only its structure. */
+    char where[64]; /* Path prefix for errors, such as "pipelines[3]." or "". */
 };
 
-/* ---- complaints ---- */
+/* ---- error reporting ---- */
 
 static int complain(struct reader *r, int rc, const char *key, const char *what)
 {
     text_builder_clear(r->why);
     size_t length = strlen(r->where);
     if (key[0] != '\0') text_append_format(r->why, "%s%s %s", r->where, key, what);
-    else if (length > 0) text_append_format(r->why, "%.*s %s", (int)length - 1, r->where, what);      /* without its dot */
+    /* The prefix is printed without its trailing dot. */
+    else if (length > 0) text_append_format(r->why, "%.*s %s", (int)length - 1, r->where, what);
     else text_append_cstr(r->why, what);
     return rc;
 }
 
-/* Limits and rules for users stand behind this; what is asked without it is needed to work with a spec at all. */
+/* Wraps checks that apply only to user input. Checks without this wrapper also apply to stored specs. */
 static bool breaks_rule(const struct reader *r, bool is_broken)
 {
     return is_broken && !r->is_stored;
@@ -43,7 +44,7 @@ static void leave(struct reader *r)
     r->where[0] = '\0';
 }
 
-/* ---- single values; null counts as missing ---- */
+/* ---- single values (null is treated as missing) ---- */
 
 static const struct json *member_of(const struct json *object, const char *key)
 {
@@ -56,7 +57,7 @@ static int read_text(struct reader *r, const struct json *object, const char *ke
     const struct json *value = member_of(object, key);
     if (value == NULL) return is_required ? complain(r, ERR_TYPE, key, "is missing") : 0;
     struct text text;
-    if (json_as_text(value, &text) != 0) return complain(r, ERR_TYPE, key, "must be text");
+    if (json_as_text(value, &text) != 0) return complain(r, ERR_TYPE, key, "must be a string");
     *out = mem_strndup(text.data, text.length);
     return 0;
 }
@@ -77,8 +78,8 @@ static int read_replicas(struct reader *r, const struct json *object, uint32_t *
     if (value == NULL) return 0;
     uint64_t count;
     if (!json_is(value, JSON_NUMBER) || json_as_u64(value, &count) != 0)
-        return complain(r, ERR_TYPE, "replicas", "must be an integer from 0");
-    if (count > UINT32_MAX || breaks_rule(r, count > LIMIT_REPLICAS_MAX)) return complain(r, ERR_TOO_BIG, "replicas", "is over 64");
+        return complain(r, ERR_TYPE, "replicas", "must be a non-negative integer");
+    if (count > UINT32_MAX || breaks_rule(r, count > LIMIT_REPLICAS_MAX)) return complain(r, ERR_TOO_BIG, "replicas", "must be at most 64");
     *out = count == 0 ? 1 : (uint32_t)count;
     return 0;
 }
@@ -87,13 +88,13 @@ static int read_labels(struct reader *r, const struct json *object, const char *
 {
     const struct json *value = member_of(object, key);
     if (value == NULL) return 0;
-    if (!json_is(value, JSON_OBJECT)) return complain(r, ERR_TYPE, key, "must be an object of texts");
+    if (!json_is(value, JSON_OBJECT)) return complain(r, ERR_TYPE, key, "must be an object with string values");
     uint32_t count = json_count(value);
     if (breaks_rule(r, count > LIMIT_LABELS_MAX)) return complain(r, ERR_TOO_BIG, key, "has more than 32 labels");
     out->items = mem_zalloc_array(count, sizeof *out->items);
     for (const struct json *item = json_first(value); item != NULL; item = json_next(item)) {
         struct text text;
-        if (json_as_text(item, &text) != 0) return complain(r, ERR_TYPE, key, "must be an object of texts");
+        if (json_as_text(item, &text) != 0) return complain(r, ERR_TYPE, key, "must be an object with string values");
         out->items[out->count++] = (struct label){ .key = mem_strdup(json_key(item)), .value = mem_strndup(text.data, text.length) };
     }
     labels_sort(out);
@@ -129,7 +130,7 @@ static int read_pipeline(struct reader *r, const struct json *item, struct spec_
     int rc = read_text(r, item, "name", true, &out->name);
     if (rc == 0) rc = check_pipeline_name(r, out, names);
     if (rc == 0) rc = read_text(r, item, "source", true, &out->source);
-    if (rc == 0 && breaks_rule(r, strlen(out->source) > LIMIT_VPL_SOURCE_BYTES_MAX)) rc = complain(r, ERR_TOO_BIG, "source", "is over 64 KiB");
+    if (rc == 0 && breaks_rule(r, strlen(out->source) > LIMIT_VPL_SOURCE_BYTES_MAX)) rc = complain(r, ERR_TOO_BIG, "source", "exceeds 64 KiB");
     if (rc == 0) rc = read_text(r, item, "worker_affinity", false, &out->worker_affinity);
     if (rc == 0) rc = read_labels(r, item, "worker_selector", &out->worker_selector);
     if (rc == 0) rc = read_replicas(r, item, &out->replicas);
@@ -157,7 +158,7 @@ static int read_pipelines(struct reader *r, const struct json *body, struct spec
     }
     leave(r);
     bool is_too_many = instances > UINT32_MAX || breaks_rule(r, instances > LIMIT_INSTANCES_PER_GROUP_MAX);
-    return is_too_many ? complain(r, ERR_TOO_BIG, "pipelines", "ask for more than 10000 replicas in all") : 0;
+    return is_too_many ? complain(r, ERR_TOO_BIG, "pipelines", "have more than 10000 replicas in total") : 0;
 }
 
 /* ---- routes ---- */
@@ -165,7 +166,7 @@ static int read_pipelines(struct reader *r, const struct json *body, struct spec
 static bool is_event_type_pattern(struct text pattern)
 {
     if (pattern.length == 0 || pattern.length > LIMIT_NAME_BYTES_MAX) return false;
-    return memchr(pattern.data, '*', pattern.length - 1) == NULL;        /* a star only at the end */
+    return memchr(pattern.data, '*', pattern.length - 1) == NULL; /* "*" is allowed only at the end. */
 }
 
 static int read_event_types(struct reader *r, const struct json *item, struct text_list *out)
@@ -178,8 +179,8 @@ static int read_event_types(struct reader *r, const struct json *item, struct te
     out->items = mem_zalloc_array(count, sizeof *out->items);
     for (const struct json *type = json_first(list); type != NULL; type = json_next(type)) {
         struct text text;
-        if (json_as_text(type, &text) != 0) return complain(r, ERR_TYPE, "event_types", "must be a list of texts");
-        if (breaks_rule(r, !is_event_type_pattern(text))) return complain(r, ERR_INVALID, "event_types", "must be like A, A* or *");
+        if (json_as_text(type, &text) != 0) return complain(r, ERR_TYPE, "event_types", "must be a list of strings");
+        if (breaks_rule(r, !is_event_type_pattern(text))) return complain(r, ERR_INVALID, "event_types", "must contain patterns of the form Name, Prefix* or *");
         out->items[out->count++] = mem_strndup(text.data, text.length);
     }
     return 0;
@@ -193,8 +194,8 @@ static int read_route(struct reader *r, const struct json *item, struct spec_rou
     if (rc == 0) rc = read_event_types(r, item, &out->event_types);
     if (rc != 0) return rc;
     if (breaks_rule(r, strcmp(out->from_pipeline, "_external") != 0 && map_get_cstr(names, out->from_pipeline) == NULL))
-        return complain(r, ERR_INVALID, "from_pipeline", "names no pipeline of this group");
-    if (breaks_rule(r, map_get_cstr(names, out->to_pipeline) == NULL)) return complain(r, ERR_INVALID, "to_pipeline", "names no pipeline of this group");
+        return complain(r, ERR_INVALID, "from_pipeline", "is not a pipeline in this group");
+    if (breaks_rule(r, map_get_cstr(names, out->to_pipeline) == NULL)) return complain(r, ERR_INVALID, "to_pipeline", "is not a pipeline in this group");
     return 0;
 }
 
@@ -215,7 +216,7 @@ static int read_routes(struct reader *r, const struct json *body, struct spec *s
     return 0;
 }
 
-/* ---- the rest ---- */
+/* ---- group-level fields ---- */
 
 static int read_dead_letter(struct reader *r, const struct json *body, struct spec *spec)
 {
@@ -321,7 +322,7 @@ struct spec *spec_of_normal_form(struct text normal)
     return spec;
 }
 
-/* ---- what a spec says ---- */
+/* ---- queries ---- */
 
 uint32_t spec_instances(const struct spec *spec)
 {

@@ -1,5 +1,5 @@
-/* The specification of a pipeline group: read from JSON with exact complaints, defaults filled in, written in one normal form.
- * Two specs are the same when their normal forms are equal bytes. Programs (VPL) are compiled by the caller, not here. */
+/* Parses, validates and writes pipeline group specifications. Two specs are equal if their normal forms (see
+ * spec_write) are identical. Compiling the VPL programs is left to the caller. */
 #pragma once
 
 #include <stdbool.h>
@@ -9,11 +9,11 @@
 #include "common/json/value.h"
 #include "coordinator/control/fields.h"
 
-struct label {                /* also one parameter of a connector */
+struct label { /* A key-value pair, also used for connector parameters. */
     char *key;
     char *value;
 };
-struct label_list {           /* sorted by key, keys unique */
+struct label_list { /* Sorted by key, without duplicates. */
     struct label *items;
     uint32_t count;
 };
@@ -21,54 +21,57 @@ struct label_list {           /* sorted by key, keys unique */
 struct spec_pipeline {
     char *name;
     char *source;
-    char *worker_affinity;             /* NULL: none */
+    char *worker_affinity; /* Id of the preferred worker, or NULL. */
     struct label_list worker_selector;
-    uint32_t replicas;                 /* from 1 */
-    char *partition_key;               /* NULL: none */
-    char *state_disk;                  /* "lazy", "sync", "off"; NULL: as its worker likes */
+    uint32_t replicas; /* At least 1. */
+    char *partition_key; /* May be NULL. */
+    char *state_disk; /* "lazy", "sync", "off", or NULL for the worker's default. */
 };
 
 struct spec_route {
-    char *from_pipeline;               /* a name or "_external" */
+    char *from_pipeline; /* A pipeline name or "_external". */
     char *to_pipeline;
-    struct text_list event_types;      /* "A", "A*" or "*" */
+    struct text_list event_types; /* Patterns of the form "A", "A*" or "*". */
 };
 
-struct spec {                          /* owned; spec_free */
+struct spec { /* Owns all of its fields. Free it with spec_free. */
     char *name;
     struct { struct spec_pipeline *items; uint32_t count; } pipelines;
     struct { struct spec_route *items; uint32_t count; } routes;
-    char *dead_letter_connector;       /* NULL: no dead letter */
+    char *dead_letter_connector; /* NULL if no dead letter topic is configured. */
     char *dead_letter_topic;
 };
 
-/* `path_name` is the name in the URL of a PUT, or NULL: then `name` is required. The caller owns *out. Unknown fields are
- * dropped (spec_check_fields refuses them). On failure `why` gets one sentence:
- * ERR_TYPE     a field is missing or of the wrong JSON type (400 invalid_request)
- * ERR_INVALID  well-typed but wrong in content (422 invalid_spec)
- * ERR_TOO_BIG  over a limit of section 1.4 (422 invalid_spec) */
+/* Parses and validates a spec, which the caller then owns. `path_name` is the name from the URL of a PUT. If it is
+ * NULL, the body must contain `name`. Unknown fields are ignored (see spec_check_fields). On failure, sets *why and
+ * returns:
+ * - ERR_TYPE: a field is missing or has the wrong JSON type (400 invalid_request).
+ * - ERR_INVALID: a value is invalid (422 invalid_spec).
+ * - ERR_TOO_BIG: a limit is exceeded (422 invalid_spec). */
 MUST_CHECK int spec_parse(struct spec **out, const struct json *body, const char *path_name, struct text_builder *why);
-/* Of a command or a snapshot: without limits and rules, which may have been others when it was accepted. Fails only for what is no spec at all. */
+/* Reads a spec from a command or snapshot. Only the structure is checked, because limits and rules may have changed
+ * since the spec was accepted. */
 MUST_CHECK int spec_read_stored(struct spec **out, const struct json *body);
-/* ERR_INVALID with a sentence: a field that no specification has. For what people send, not for what is stored. */
+/* Returns ERR_INVALID with a message in *why if the body has an unknown field. Use only for user input. */
 MUST_CHECK int spec_check_fields(const struct json *body, struct text_builder *why);
-/* The normal form, one JSON object: every field, defaults included, labels sorted. */
+/* Writes the normal form, a JSON object with defaults filled in and labels sorted. */
 void spec_write(struct text_builder *out, const struct spec *spec);
-struct spec *spec_of_normal_form(struct text normal);          /* what spec_write wrote; the caller owns it */
-void spec_write_route(struct json_writer *w, const struct spec_route *route);     /* as it stands in a spec */
+/* Parses the output of spec_write. The caller owns the result. */
+struct spec *spec_of_normal_form(struct text normal);
+void spec_write_route(struct json_writer *w, const struct spec_route *route);
 bool spec_equal(const struct spec *a, const struct spec *b);
-/* How many instances it asks for. */
+/* Returns the total number of replicas of all pipelines. */
 uint32_t spec_instances(const struct spec *spec);
 const struct spec_pipeline *spec_pipeline_find(const struct spec *spec, struct text name);    /* NULL if missing */
-/* Appends `px`, or `py#1` when the pipeline has several replicas. */
+/* Appends the instance name, which is NAME, or NAME#REPLICA if the pipeline has several replicas. */
 void spec_instance_name(struct text_builder *out, const struct spec_pipeline *pipeline, uint32_t replica);
-/* "A" matches A, "A*" what begins with A, "*" everything. */
+/* Matches an event type exactly, or by prefix if the pattern ends with "*". */
 bool spec_event_type_matches(const char *pattern, struct text event_type);
-void spec_free(struct spec *spec);                                                             /* NULL allowed */
+void spec_free(struct spec *spec); /* Accepts NULL. */
 
-/* ---- labels, also used for parameters ---- */
+/* ---- labels and connector parameters ---- */
 const char *label_get(const struct label_list *labels, const char *key);      /* NULL if missing */
-/* Does `labels` hold every pair of `selector`? */
+/* True if `labels` contains every pair in `selector`. */
 bool labels_match(const struct label_list *labels, const struct label_list *selector);
 void labels_sort(struct label_list *labels);
 bool labels_equal(const struct label_list *a, const struct label_list *b);

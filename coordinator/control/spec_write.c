@@ -1,4 +1,4 @@
-/* The normal form of a specification, and label lists. */
+/* Writes the normal form of a spec. Also contains the helpers for label lists. */
 #include "coordinator/control/spec.h"
 
 #include <stdlib.h>
@@ -22,7 +22,8 @@ static void write_pipeline(struct json_writer *w, const struct spec_pipeline *pi
     write_labels(w, "worker_selector", &pipeline->worker_selector);
     json_field_u64(w, "replicas", pipeline->replicas);
     json_field_cstr(w, "partition_key", pipeline->partition_key);
-    if (pipeline->state_disk != NULL) {                  /* else the normal form is that of versions that do not know it */
+    /* Omitted when unset, so that the normal form matches that of versions without this field. */
+    if (pipeline->state_disk != NULL) {
         json_put_key(w, "state");
         json_begin_object(w);
         json_field_cstr(w, "disk", pipeline->state_disk);

@@ -1,17 +1,19 @@
-/* What a pipeline remembers lives twice: a second worker follows the one that runs it (docs/adr/0013-a-standby-follows-the-inputs.md). Here is who
- * that is, and when it takes over.
+/* Tracks the standby of each stateful instance and decides when it takes over (docs/adr/0013).
  *
- * The log decides. Once the current worker has said that its standby is in sync it publishes nothing that this one does not know, until it is told that
- * the standby is none any more. So if the loss of the current worker comes first in the log, the standby has everything; if the end of the standby does,
- * nobody will look for anything there. Only behind a fence at the broker it goes on unasked: then the standby says that it is stale.
- * What else is assigned ends it, but for a planned move to a third worker: until the source has stopped the standby
- * is next if that dies, and after that if the target says that it did not get what the source had. And for an update in
- * place: it follows what ran before, until the worker asks for its end in order to replace that. */
+ * The Raft log orders these decisions. After reporting its standby as in sync, the primary publishes no output that it
+ * has not replicated, until it learns that the standby was dropped. If the primary's loss is logged first, the standby
+ * therefore has the full state. If the standby's removal is logged first, it is never promoted. The primary continues
+ * on its own only after fencing the standby at the broker, and the standby then reports itself as stale.
+ *
+ * A new assignment drops the standby, with two exceptions:
+ * - During a planned move to a third worker, the standby takes over if the source dies or the target fails to fetch the
+ *   state.
+ * - During an in-place update, the standby replicates the previous program until the worker is ready to replace it. */
 #include "common/base/mem.h"
 #include "common/base/rng.h"
 #include "coordinator/control/machine.h"
 
-#define STEADY_MS 10000u               /* one that was in sync for so long has not failed in a row */
+#define STEADY_MS 10000u /* The consecutive failure count restarts if a standby was in sync for this long. */
 
 bool instance_can_remember(const struct instance *instance)
 {
@@ -33,7 +35,7 @@ static void tell_workers(const struct change *change, const struct instance *ins
     if (instance->standby.worker != NULL) instance->standby.worker->desired_index = change->index;
 }
 
-/* While it moves, changes or goes it gets none. */
+/* True if the instance needs a standby and is not being moved, updated or removed. */
 static bool may_get_one(const struct instance *instance)
 {
     bool is_settled = instance->target.worker == NULL && !instance->has_left && instance->current.program == NULL;
@@ -61,7 +63,7 @@ bool standby_begin(struct change *change, struct instance *instance, struct work
     return true;
 }
 
-/* It is the standby no more, whatever becomes of it. */
+/* Detaches the standby from its worker, either to drop it or to promote it. */
 static void release(struct change *change, struct instance *instance)
 {
     struct standby *standby = &instance->standby;
@@ -78,8 +80,10 @@ static void count_failure(struct change *change, struct standby *standby)
 {
     bool was_steady = standby->is_in_sync && change->cmd->at_ms >= standby->since_ms + STEADY_MS;
     if (was_steady) standby->failures = 1;
-    else if (!standby->is_in_sync || standby->failures < 2) standby->failures++;           /* a copy can be had: a short pause will do */
-    standby->retry_at_ms = change->cmd->at_ms + instance_backoff_ms(standby->failures - 1);        /* the first time at once, elsewhere */
+    /* Cap the backoff if the standby had reached sync, because another sync is likely to succeed. */
+    else if (!standby->is_in_sync || standby->failures < 2) standby->failures++;
+    /* The first retry is immediate and prefers another worker. */
+    standby->retry_at_ms = change->cmd->at_ms + instance_backoff_ms(standby->failures - 1);
     mem_replace(&standby->failed_worker, standby->worker->id);
 }
 
@@ -106,7 +110,7 @@ void standby_end_all(struct change *change, struct worker *worker, const char *w
 void standby_make_room(struct change *change, struct worker *worker)
 {
     while (worker_load(worker) > worker->max_pipelines && !list_is_empty(&worker->standbys))
-        standby_end(change, container_of(worker->standbys.previous, struct instance, standby.node), "its worker had no room for it any more", false);
+        standby_end(change, container_of(worker->standbys.previous, struct instance, standby.node), "the standby was evicted because its worker is full", false);
 }
 
 void standby_has_taken_over(struct instance *instance, const struct worker *worker, uint64_t epoch)
@@ -129,11 +133,11 @@ void standby_step_in(struct change *change, struct instance *instance, const cha
     instance_fail_over(change, instance, worker, epoch, migration_id);
 }
 
-/* The loss of the current worker came first in the log, but that one had gone on behind its fence (worker/host/fence.h). It has kept what it
- * remembers; who has got anything from the standby since has the past. */
+/* The primary was declared lost, but had already fenced its standby and continued (see worker/host/fence.h). The
+ * primary has the latest state. Any state obtained from the standby is outdated. */
 void standby_was_stale(struct change *change, struct instance *instance)
 {
-    static const char why[] = "its standby was stale: the worker that ran it had gone on alone";
+    static const char why[] = "the standby was stale because the primary had continued without it";
     instance_forget_heirs(instance, instance->last_epoch);
     mem_replace(&instance->ran_on, instance->ran_before_on);
     instance->ran_epoch = instance->ran_before_epoch;
@@ -144,16 +148,18 @@ void standby_was_stale(struct change *change, struct instance *instance)
     instance_set_status(change, instance, INSTANCE_FAILED, why);
 }
 
-/* Once the source of a move has stopped, its target may run already. */
+/* The standby cannot take over after the source of a move has stopped, because the target may already be running. */
 bool standby_take_over(struct change *change, struct instance *instance, const char *migration_id)
 {
     if (!instance->standby.is_in_sync || instance_is_gone(instance)) return false;
-    if (instance_is_former_followed(instance) && instance_former(instance) == NULL) return false;        /* there is no way back to that */
+    /* The standby has a previous program that can no longer be restored. */
+    if (instance_is_former_followed(instance) && instance_former(instance) == NULL) return false;
     standby_step_in(change, instance, migration_id);
     return true;
 }
 
-/* Where it is, with the program that it has; perhaps it waits for a connector, and is tried elsewhere for that. */
+/* True if the instance is on a live worker and is not being updated, removed or moved. A probe that is still preparing
+ * does not count as a move. */
 static bool is_in_place(const struct instance *instance)
 {
     bool is_tried = migration_is_trial(instance->migration) && instance->handover == HANDOVER_PREPARING;
@@ -166,7 +172,8 @@ static bool runs_undisturbed(const struct instance *instance)
     return instance->status == INSTANCE_RUNNING && instance->target.worker == NULL && is_in_place(instance);
 }
 
-/* A rebalance is worth no outage: its target must show first that it reaches the brokers. */
+/* True if a move may switch directly to the standby. A rebalance must not risk an outage, so its target first has to
+ * reach the brokers. */
 static bool may_switch(const struct instance *instance, enum move_reason reason)
 {
     return (reason == MOVE_MANUAL || reason == MOVE_DRAIN) && runs_undisturbed(instance);
@@ -219,7 +226,7 @@ void standby_after_update(struct change *change, struct instance *instance, cons
     place(change, instance, before->worker);
 }
 
-/* ---- a silent worker: a suspicion is enough, for a wrong one costs a switch or a copy, and no state ---- */
+/* ---- unresponsive workers ---- */
 
 static bool may_leave_source(const struct instance *instance)
 {
@@ -235,13 +242,14 @@ bool worker_is_half_of_a_pair(const struct worker *worker)
     return false;
 }
 
+/* Acts before the worker is declared lost. A false alarm costs only a takeover or a resync, and loses no state. */
 void standby_leave_out(struct change *change, struct worker *worker, uint64_t seed)
 {
     struct rng ids;
     rng_init(&ids, seed);
     LIST_EACH(node, &worker->standbys) {
         struct instance *instance = container_of(node, struct instance, standby.node);
-        if (runs_undisturbed(instance)) standby_end(change, instance, "its worker was silent", true);
+        if (runs_undisturbed(instance)) standby_end(change, instance, "the standby's worker stopped responding", true);
     }
     LIST_EACH(node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
@@ -253,7 +261,7 @@ void standby_leave_out(struct change *change, struct worker *worker, uint64_t se
     }
 }
 
-/* ---- what is said about it ---- */
+/* ---- reports ---- */
 
 void standby_reported(struct change *change, struct instance *instance, const struct command_report *report)
 {
@@ -271,8 +279,10 @@ void standby_told(struct change *change, struct instance *instance, const struct
     struct standby *standby = &instance->standby;
     if (!instance_lacks_standby_news(instance, worker, report->epoch, report->standby, report->standby_lost)) return;
     if (report->standby_lost == standby->epoch) {
-        if (instance_is_former_followed(instance) && report->error == NULL) standby_end(change, instance, NULL, false);      /* the update is ready */
-        else standby_end(change, instance, "it did not answer the worker that it follows", true);
+        /* During an update, a report without an error means that the worker is ready to replace the previous
+         * program. */
+        if (instance_is_former_followed(instance) && report->error == NULL) standby_end(change, instance, NULL, false);
+        else standby_end(change, instance, "the standby did not respond to the primary", true);
         return;
     }
     standby->is_in_sync = true;
@@ -282,7 +292,7 @@ void standby_told(struct change *change, struct instance *instance, const struct
     standby_look(change->c, instance);
 }
 
-/* ---- who else has it ---- */
+/* ---- state holder ---- */
 
 bool instance_is_on_disk_of(const struct instance *instance, const struct worker *worker)
 {
@@ -293,7 +303,8 @@ bool instance_is_on_disk_of(const struct instance *instance, const struct worker
 const struct worker *instance_keeper(const struct control *c, const struct instance *instance)
 {
     const struct worker *worker = instance_can_remember(instance) ? control_worker(c, instance->ran_on) : NULL;
-    bool went_on_alone = instance->ran_before_epoch == instance->ran_epoch;              /* it lived a moment ago, and may only be cut off */
+    /* The primary outlived a stale standby, so it may only be partitioned and still have the state in memory. */
+    bool went_on_alone = instance->ran_before_epoch == instance->ran_epoch;
     return worker != NULL && (instance_is_on_disk_of(instance, worker) || went_on_alone) ? worker : NULL;
 }
 
@@ -312,7 +323,7 @@ void instance_return_to_keeper(struct change *change, struct instance *instance)
     instance_set_status(change, instance, INSTANCE_FAILED, why);
 }
 
-/* ---- why there is none ---- */
+/* ---- reasons for a missing standby ---- */
 
 static bool has_another_worker(const struct control *c, const struct worker *but_for)
 {
@@ -324,7 +335,7 @@ static bool has_another_worker(const struct control *c, const struct worker *but
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance)
 {
     if (!instance_can_remember(instance) || instance->standby.worker != NULL) return NULL;
-    if (instance->status != INSTANCE_RUNNING) return instance->current.is_running ? "its update waits" : "it does not run";
+    if (instance->status != INSTANCE_RUNNING) return instance->current.is_running ? "an update is pending" : "the pipeline is not running";
     if (!has_another_worker(c, instance->current.worker)) return "only one worker";
-    return instance->standby.error != NULL ? instance->standby.error : "no other worker has room and the labels for it";
+    return instance->standby.error != NULL ? instance->standby.error : "no other worker has free capacity and matching labels";
 }

@@ -1,4 +1,4 @@
-/* Look-ups and derived views. Changing is the business of apply. */
+/* Lookups and derived views of the replicated state. */
 #include "coordinator/control/state.h"
 
 #include <stdlib.h>
@@ -7,7 +7,7 @@
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
-/* ---- texts of the enumerations ---- */
+/* ---- enum names ---- */
 #define ENUM(type) static const char *const type##_texts[] = {
 #define VALUE(constant, text) [constant] = text,
 #define END(type) };
@@ -23,13 +23,13 @@
 const struct names run_state_names = { run_state_words, RUN_STATES_COUNT };
 
 const struct retention retention_first = {
-#define KEPT(name, limit, first, least) .name = (first),
+#define RETENTION(name, limit, initial, minimum) .name = (initial),
 #include "coordinator/control/retention.def"
 };
 
 bool retention_is_sound(const struct retention *retention)
 {
-#define KEPT(name, limit, first, least) if ((int64_t)retention->name - (least) < 0) return false;
+#define RETENTION(name, limit, initial, minimum) if ((int64_t)retention->name - (minimum) < 0) return false;
 #include "coordinator/control/retention.def"
     return true;
 }
@@ -66,7 +66,7 @@ void control_free(struct control *c)
     free(c);
 }
 
-/* ---- look-ups ---- */
+/* ---- lookups ---- */
 
 struct worker *control_worker(const struct control *c, const char *id)
 {
@@ -81,7 +81,8 @@ struct connector *control_connector(const struct control *c, const char *name)
 struct group *control_group(const struct control *c, const char *id_or_name)
 {
     if (id_or_name == NULL) return NULL;
-    struct group *group = map_get_cstr(&c->groups, id_or_name);         /* no name has the form of an id */
+    /* This is unambiguous because a group name cannot be a UUID. */
+    struct group *group = map_get_cstr(&c->groups, id_or_name);
     return group != NULL ? group : map_get_cstr(&c->groups_by_name, id_or_name);
 }
 
@@ -193,7 +194,7 @@ const struct program_copy *instance_former(const struct instance *instance)
 {
     bool is_rolling = instance->roll == ROLL_STARTED || instance->roll == ROLL_WAITING || instance->roll == ROLL_LEAVING;
     if (!is_rolling || instance->has_left || !instance->current.is_running || !instance->has_run || instance->previous.count == 0) return NULL;
-    const struct program_copy *former = &instance->previous.items[0];        /* the one that ran last */
+    const struct program_copy *former = &instance->previous.items[0]; /* The last program that ran. */
     return former->is_draining || program_views_same(program_view_of(former), instance_program(instance)) ? NULL : former;
 }
 
@@ -208,7 +209,7 @@ const struct spec_pipeline *instance_spec_elsewhere(const struct instance *insta
     return former != NULL ? &former->pipeline : instance_spec(instance);
 }
 
-/* Its worker was told to run what it shall run, and has not said that it does: if something runs there it is what ran before. */
+/* True if the current worker was assigned a new program but has not reported it as running yet. */
 static bool is_replacing(const struct instance *instance)
 {
     return instance->current.program == NULL && instance->previous.count > 0;
@@ -284,7 +285,8 @@ bool instance_is_target_held(const struct instance *instance)
 bool instance_must_reach(const struct instance *instance)
 {
     bool is_optional = migration_is_trial(instance->migration) || (instance->migration != NULL && instance->migration->reason == MOVE_REBALANCE);
-    bool is_update = instance->current.program != NULL && instance->current.is_running;      /* the former program goes on meanwhile */
+    /* The previous program keeps running while the target prepares. */
+    bool is_update = instance->current.program != NULL && instance->current.is_running;
     return (is_optional || is_update) && instance_is_target_held(instance);
 }
 
@@ -383,7 +385,7 @@ const char *instance_error(const struct instance *instance)
 {
     if (instance->status == INSTANCE_FAILED || instance->status == INSTANCE_QUARANTINED) return instance->error;
     if (instance->target.waiting.error != NULL) return instance->target.waiting.error;
-    if (instance_awaits_target(instance)) return "no ready worker has room and the labels for its new version, the one before goes on";
+    if (instance_awaits_target(instance)) return "no ready worker has free capacity and matching labels for the new version; the previous version keeps running";
     return instance_is_gone(instance) && !migration_is_trial(instance->migration) ? NULL : instance->current.waiting.error;
 }
 
@@ -405,7 +407,8 @@ static bool instance_has(const struct instance *instance, const char *connector)
     return false;
 }
 
-/* Also what it may return to, what is still running, and what broker sessions may remember. */
+/* True if the connector is used by the active spec, the rollback target, or any program that may still be running or
+ * subscribed. */
 static bool group_uses(const struct group *group, const char *connector)
 {
     if (spec_uses(group->spec, group->connectors, connector)) return true;

@@ -1,22 +1,23 @@
-/* The replicated state of the cluster: plain structs, changed by control_apply alone, equal on every coordinator at equal index.
- * Everybody else reads it, on the loop thread, between two applies; pointers into it are good until the next apply.
+/* The replicated state of the cluster. Only control_apply changes it, and it is identical on all coordinators at the
+ * same Raft index. Other code reads it on the loop thread. Pointers into it are valid until the next apply. Timestamps
+ * are wall-clock milliseconds taken from commands.
  *
- * What it keeps beyond the obvious, and why:
- *  - A running move whose source no longer owns the instance (lost, restarted, fenced) says so (instance_is_gone). Only then is
- *    the source left out of its own desired set: a zombie that returns must not be told to run what is starting elsewhere.
- *  - A move away from a source that runs is a hand-over (handover.c): while the source stops it is left out of the source's set too.
- *  - An update counts once it has run. Until then what ran before is the first of `previous`, and goes along wherever something else than the
- *    update itself takes the instance (instance_former); then its turn begins anew.
- *  - `drain` (what was asked) lives apart from `status` and `reason` (what is shown): a drained worker that is lost and comes
- *    back with the same incarnation is still drained.
- *  - A new incarnation of a worker raises the epochs of what is placed there, in place: two processes never share an epoch.
- *  - The session replaced or lost last is remembered, so that a late repetition of its registration cannot win again. Who still
- *    holds such a session closes it; the worker then identifies anew.
- *  - The word "unhealthy" is part of the apply that ends the last wait for a lost worker; WORKER_SETTLED is only for its time limit.
- *  - Each worker lists its instances in order of assignment, and the snapshot keeps that order: apply walks those lists.
- *  - A standby (standby.c) has an epoch of its own, as the target of a move has: the highest of its instance, but for that of a planned move to
- *    somebody else. There it stays until the target has what it needs: the source may die before that. And for that of an update on the same
- *    worker, which replaces nothing before the log has ended the standby (instance_is_former_followed). */
+ * Design notes:
+ * - A worker's desired set lists the instances that it should run. An instance leaves the set of a move's source when
+ *   the source is asked to stop, or is lost, restarted or fenced. A returning worker thus never resumes an instance
+ *   that is starting elsewhere.
+ * - Until an update has run, the last working program is the first entry of instance.previous. Unrelated moves use that
+ *   program, and the update is retried afterwards.
+ * - worker.drain stores the request separately from the displayed status, so a drain survives a reconnect of the same
+ *   process.
+ * - When a worker restarts, its instances get new epochs. Two processes never share an epoch.
+ * - A worker's last replaced or lost session is recorded, so that a delayed registration cannot revive it. The
+ *   coordinator that holds such a session closes it, and the worker identifies again.
+ * - A lost worker becomes "unhealthy" in the entry that removes its last instance. WORKER_SETTLED only enforces a
+ *   timeout.
+ * - Snapshots preserve the order of each worker's instance lists because apply iterates over them.
+ * - A standby has its own epoch. It is the instance's highest, except during a planned move to a third worker or an
+ *   in-place update (see standby.c). */
 #pragma once
 
 #include <stdbool.h>
@@ -34,26 +35,26 @@
 #include "coordinator/control/format.h"
 #include "coordinator/control/spec.h"
 
-/* ---- enumerations: enum worker_status, ...; worker_status_name(v) is the text ("" for none), worker_status_names the table ---- */
+/* For each enum in state.def, declares the type, the function TYPE_name() and the table TYPE_names. */
 #define ENUM(type) enum type {
 #define VALUE(constant, text) constant,
 #define END(type) };
 #include "coordinator/control/state.def"
 #define ENUM(type) extern const struct names type##_names; const char *type##_name(enum type value);
 #include "coordinator/control/state.def"
-extern const struct names run_state_names;                            /* of common/base/run_state.h */
+extern const struct names run_state_names; /* Names for the enum in common/base/run_state.h. */
 
 struct group;
 struct instance;
 struct migration;
 
-struct unreached {                     /* a pipeline left a worker, or tried it in vain, because it did not reach this connector there */
+struct unreached { /* Records that a pipeline could not reach a connector from a worker. */
     char *connector;
-    char *declared_by;                 /* "group/pipeline" whose program declares the connector itself; NULL: it is one of the cluster */
+    char *declared_by; /* The "group/pipeline" that declares the connector, or NULL for a cluster connector. */
     uint64_t at_ms;
 };
 
-struct heir {                          /* got an instance after its last run: it may have fetched what that remembered */
+struct heir { /* A worker that was assigned an instance after its last run and may have fetched its state. */
     char *worker;
     uint64_t epoch;
 };
@@ -61,148 +62,161 @@ struct heir {                          /* got an instance after its last run: it
 struct worker {
     char *id;
     char *address;                     /* NULL while registering */
-    char *api_key;                     /* never shown; NULL: none */
-    char *version;                     /* NULL: not said */
+    char *api_key; /* Secret, never displayed. May be NULL. */
+    char *version; /* NULL if not reported. */
     struct label_list labels;
     uint32_t cpu_cores;                /* at least 1 */
     uint32_t max_pipelines;
-    bool keeps_state;                  /* on its disk: worth waiting for (instance_keeper) */
+    bool keeps_state; /* The worker stores pipeline state on disk (see instance_state_holder). */
     enum worker_status status;
-    enum worker_reason reason;         /* status_reason of the API */
+    enum worker_reason reason; /* Shown as status_reason in the API. */
     uint64_t status_since_ms;
     uint64_t registered_at_ms;
     uint64_t incarnation;
-    uint32_t coordinator;              /* node that holds its newest session; 0: none */
+    uint32_t coordinator; /* The node that holds the current session, or 0. */
     enum worker_transport transport;
-    uint64_t session;                  /* its newest; 0: none */
-    uint64_t superseded_session;       /* the one before, or the one that was lost */
-    uint64_t desired_index;            /* Raft index of the last change to its desired set */
-    uint64_t lost_at_ms;               /* of the last loss; 0: never */
+    uint64_t session; /* The current session, or 0. */
+    uint64_t superseded_session; /* The session most recently replaced or lost. */
+    uint64_t desired_index; /* Raft index of the last change to the worker's desired set. */
+    uint64_t lost_at_ms; /* Time of the last loss, or 0. */
     enum worker_reason lost_cause;
-    uint64_t joined_at_ms;             /* its life began: registered, came back, or is a new process; 0: not known */
-    uint32_t short_lives;              /* in a row that ended before WORKER_STABLE_MS; WORKER_FLAPS: it is flapping */
+    uint64_t joined_at_ms; /* Time of the last registration, recovery or restart. 0 if unknown. */
+    uint32_t short_lives; /* Consecutive losses or restarts within WORKER_STABLE_MS of joining. */
     struct { struct unreached *items; uint32_t count; } unreached;     /* oldest first */
-    enum worker_reason drain;          /* what was asked: NONE, DRAIN or DELETE */
-    uint64_t drain_deadline_ms;        /* 0: none */
-    bool is_drained;                   /* a drain has ended and was told */
+    enum worker_reason drain; /* The requested drain: WORKER_REASON_NONE, _DRAIN or _DELETE. */
+    uint64_t drain_deadline_ms; /* 0 if there is no deadline. */
+    bool is_drained; /* The drain has completed and is recorded in the history. */
     uint32_t assigned_count;
     uint32_t incoming_count;
     uint32_t standbys_count;
-    struct list assigned;              /* by instance.current.node, in order of assignment */
-    struct list incoming;              /* by instance.target.node */
-    struct list standbys;              /* by instance.standby.node */
+    struct list assigned; /* Linked through instance.current.node, in order of assignment. */
+    struct list incoming; /* Linked through instance.target.node. */
+    struct list standbys; /* Linked through instance.standby.node. */
 };
 
-/* Lost again and again: it gets no new work until it has been connected for WORKER_STABLE_MS (placement.h has the exception). */
+/* A worker is flapping after WORKER_FLAPS consecutive short connections. It gets no new instances until it has stayed
+ * connected for WORKER_STABLE_MS, unless all ready workers are flapping. */
 #define WORKER_STABLE_MS 5000u
 #define WORKER_FLAPS 3u
 bool worker_is_flapping(const struct worker *worker);
-/* The connection is gone (being failed over, unhealthy or dead). */
+/* True if the worker is disconnected, which means that it is being failed over, unhealthy or dead. */
 bool worker_is_lost(const struct worker *worker);
-/* May it be given pipelines at all (room aside)? */
+/* True if the worker's status allows new instances. Capacity is not checked. */
 bool worker_takes_work(const struct worker *worker);
-/* Fewer than max_pipelines: standbys make room. */
+/* True if the worker has fewer than max_pipelines instances. Standbys are not counted because they can be evicted. */
 bool worker_has_room(const struct worker *worker);
-uint32_t worker_pipelines(const struct worker *worker);  /* that it runs, or is to run */
-uint32_t worker_load(const struct worker *worker);       /* these, and those that it follows */
+uint32_t worker_pipelines(const struct worker *worker); /* Counts assigned and incoming instances. */
+uint32_t worker_load(const struct worker *worker); /* Counts assigned and incoming instances and standbys. */
 
 struct connector {
     struct connector_spec spec;
     uint64_t created_at_ms;
     uint64_t updated_at_ms;
-    uint64_t changed_index;            /* Raft index of the last change of its content */
+    uint64_t changed_index; /* Raft index of the last change to the type or parameters. */
 };
 
-/* When a pipeline left `worker` for this connector of `instance` last, or tried it in vain; 0: never, as far as is known (waiting.c). */
+/* Returns the time of the last recorded failure of `worker` to reach this connector of `instance`, or 0. */
 uint64_t worker_unreached_at_ms(const struct worker *worker, const struct instance *instance, const char *connector);
 
-/* Its worker says that it cannot connect; it goes on trying by itself (waiting.c). */
+/* A connection failure reported by a worker, which keeps retrying on its own (see waiting.c). */
 struct waiting {
-    char *error;                       /* why; NULL: it does not wait */
-    char *connector;                   /* for which; NULL: not told */
+    char *error; /* NULL if the instance is not waiting. */
+    char *connector; /* The failing connector, or NULL if not reported. */
     uint64_t since_ms;
-    bool is_trial_told;                /* that it was stopped for a move which did not help: once an outage */
+    bool is_trial_told; /* A failed probe has already been recorded for this outage. */
 };
 
-/* What one worker was told to run of an instance. It never changes: another program, other contents of connectors or another worker make a new
+/* The assignment of an instance to a worker. A change of program, connector settings or worker requires a new
  * assignment with a higher epoch. */
 struct assignment {
-    struct worker *worker;             /* NULL: there is none */
+    struct worker *worker; /* NULL if unassigned. */
     uint64_t epoch;
-    uint64_t seq;                      /* of the newest report about it; 0: none told one */
-    bool is_running;                   /* of the current one: its worker runs this, or what ran there before until it can replace that, as it said last */
-    struct waiting waiting;            /* why it does not run; a worker that cannot connect goes on trying */
-    struct program_copy *program;      /* if that is not what the instance shall run by now; NULL: it is */
-    struct list node;                  /* in worker.assigned or worker.incoming */
+    uint64_t seq; /* Sequence number of the latest report, or 0. */
+    /* Used only in instance.current. The worker last reported that it runs this program, or the previous one while an
+     * update is pending. */
+    bool is_running;
+    struct waiting waiting; /* Set while the worker cannot connect. */
+    struct program_copy *program; /* The assigned program if it differs from the desired one, otherwise NULL. */
+    struct list node; /* Node in worker.assigned or worker.incoming. */
 };
 
-/* A second worker, which follows the current one and takes over with all that is remembered when that is gone. Any other assignment ends it. */
+/* A second worker that replicates an instance's state and takes over if the primary fails. */
 struct standby {
-    struct worker *worker;             /* NULL: there is none */
-    uint64_t epoch;                    /* at which it is to run the instance */
-    uint64_t seq;                      /* of the newest report about it */
-    bool is_in_sync;                   /* it has all: nothing is published that it does not know */
-    uint64_t since_ms;                 /* it was chosen, or is in sync */
-    struct list node;                  /* in worker.standbys */
-    char *error;                       /* why the last one ended; NULL: it did not, or another one was in sync since */
-    char *failed_worker;               /* that was it, and is to be the last choice; NULL: none */
-    uint32_t failures;                 /* in a row */
-    uint64_t retry_at_ms;              /* no other one before this */
-    struct list wanted;                /* in control.standbys_wanted */
+    struct worker *worker; /* NULL if there is no standby. */
+    uint64_t epoch; /* The epoch at which the standby runs after a takeover. */
+    uint64_t seq; /* Sequence number of the latest report. */
+    bool is_in_sync; /* The standby has the state behind every published output. */
+    uint64_t since_ms; /* Time at which the standby was assigned or reached sync. */
+    struct list node; /* Node in worker.standbys. */
+    char *error; /* Why the last standby was dropped, or NULL. Cleared when a new one is in sync. */
+    char *failed_worker; /* Worker to avoid for the next standby, or NULL. */
+    uint32_t failures; /* Number of consecutive failures. */
+    uint64_t retry_at_ms; /* Earliest time to assign a new standby. */
+    struct list wanted; /* Node in control.standbys_wanted. */
+};
+
+/* The latest state-preserving change of a pipeline's replica count (see rescale.c). */
+struct cut_record {
+    uint32_t phase;                    /* enum run_cut_phase */
+    uint32_t from, to; /* Old and new replica counts. They are equal until the barrier is triggered. */
+    uint64_t id; /* Raft index of the entry that planned the rescale. */
 };
 
 /* One replica of one pipeline. */
-struct cut_record {                    /* the last change of the number of a pipeline's replicas that keeps what they remember (cut.c) */
-    uint32_t phase;                    /* enum run_cut_phase */
-    uint32_t from, to;                 /* `to` is known when it is made */
-    uint64_t id;                       /* index of the entry that planned it */
-};
-
 struct instance {
-    char *pipeline_id;                 /* UUID, constant over moves and versions */
-    char *name;                        /* `px`, `py#1` */
+    char *pipeline_id; /* UUID that stays the same across moves and versions. */
+    char *name; /* NAME, or NAME#REPLICA if there are several replicas. */
     struct group *group;
-    uint32_t pipeline;                 /* index in group->spec->pipelines; UINT32_MAX: leaving, `program` knows */
+    /* Index in group->spec->pipelines. UINT32_MAX if the instance is being removed, in which case `program` is set. */
+    uint32_t pipeline;
     uint32_t replica;
     enum instance_status status;
-    struct assignment current;         /* the one that counts; without a worker: unplaced */
-    struct assignment target;          /* of the running move; without a worker: none runs. It always has the program that the instance shall run */
-    bool target_follows;               /* it was the standby: it knows what the source does, and goes on from there */
+    struct assignment current; /* The active assignment. It has no worker if the instance is unplaced. */
+    /* Destination of the move in progress, if it has a worker. Always uses the desired program. */
+    struct assignment target;
+    bool target_follows; /* The target was the standby, so it already has the state. */
     struct standby standby;
-    uint64_t last_epoch;               /* the highest ever assigned */
-    uint64_t sessions_lost;            /* by brokers, as told last, */
-    uint64_t sessions_lost_epoch;      /* and of which epoch */
-    char *ran_on;                      /* worker that ran it last, or said that it remembers something; NULL: none */
-    uint64_t ran_epoch;                /* at this epoch */
-    char *ran_before_on;               /* what these two were when a standby last took over; NULL: none has */
-    uint64_t ran_before_epoch;         /* ran_epoch again: that standby was stale */
-    uint64_t declined_epoch;           /* ran_epoch when a worker last declined to start without the state */
-    struct { struct heir *items; uint32_t count; } heirs;    /* of later epochs, the oldest first */
-    bool can_remember;                 /* its operators, once they have inputs: no coordinator may be there to hear of the first one */
-    bool has_state;                    /* its operators remember something */
-    uint64_t states_lost;              /* how often it began without what they had remembered, */
-    uint64_t state_lost_epoch;         /* and when last */
+    uint64_t last_epoch; /* Highest epoch assigned so far. */
+    uint64_t sessions_lost; /* Last reported number of lost broker sessions. */
+    uint64_t sessions_lost_epoch; /* The epoch that sessions_lost refers to. */
+    char *ran_on; /* The last worker that ran the instance or reported having its state, or NULL. */
+    uint64_t ran_epoch; /* Epoch of the run on `ran_on`. */
+    char *ran_before_on; /* Value of ran_on before the last standby takeover, or NULL. */
+    /* Value of ran_epoch before the last standby takeover. The two are equal if that standby was stale. */
+    uint64_t ran_before_epoch;
+    uint64_t declined_epoch; /* Value of ran_epoch when a worker last declined to start without the state. */
+    struct { struct heir *items; uint32_t count; } heirs; /* Assignments after ran_epoch, oldest first. */
+    /* The pipeline has stateful operators. This is reported up front because no coordinator may be reachable when the
+     * first input arrives. */
+    bool can_remember;
+    bool has_state; /* The operators hold state. */
+    uint64_t states_lost; /* Number of state resets. */
+    uint64_t state_lost_epoch; /* Epoch of the last state reset. */
     enum handover handover;
-    uint64_t handover_at_ms;           /* its phase began; 0: none */
-    struct migration *migration;       /* the open record of the running move; NULL: none */
-    uint32_t version;                  /* group version it was assigned with last */
-    uint64_t since_ms;                 /* of status */
-    uint64_t assigned_at_ms;           /* of last_epoch */
-    char *error;                       /* why it is Failed; NULL: none */
-    char *told;                        /* the trouble that the history was told of since it last ran; NULL: none */
-    uint32_t failures;                 /* in a row */
-    uint64_t retry_at_ms;              /* not before this; 0: at once */
-    uint32_t deaths;                   /* workers in a row that ran out of memory with it on board (quarantine.c) */
-    struct cut_record cut;             /* only of the first replica */
+    uint64_t handover_at_ms; /* Start of the current handover phase, or 0. */
+    struct migration *migration; /* Record of the move in progress, or NULL. */
+    uint32_t version; /* Group version of the latest assignment. */
+    uint64_t since_ms; /* Time of the last status change. */
+    uint64_t assigned_at_ms; /* Time of the latest assignment. */
+    char *error; /* Why the instance failed or was quarantined, or NULL. */
+    char *told; /* Last error added to the history since the instance last ran, or NULL. */
+    uint32_t failures; /* Number of consecutive failures. */
+    uint64_t retry_at_ms; /* Earliest time for the next attempt, or 0. */
+    uint32_t deaths; /* Consecutive out-of-memory crashes of workers that ran this instance. */
+    struct cut_record cut; /* Used only in replica 0. */
     enum roll roll;
-    bool has_left;                     /* it was told to give up its subscriptions, and its turn to subscribe again has not come */
-    bool was_down;                     /* it was in trouble before its last update already, and has not run since */
-    uint64_t rolled_at_ms;             /* its step began */
-    char *preferred_worker;            /* while it waits for its turn: where its update was planned to run; NULL: no idea */
-    struct program_copy *program;      /* what it shall run, if that is not what the active version says; NULL: it is */
-    struct program_list previous;      /* assigned since it last ran and before: its broker session may hold their subscriptions */
-    bool has_run;                      /* the oldest of `previous`, or its program if there is none: so its broker sessions exist */
-    struct list attention;             /* in control.attention while the planner may have to act on it */
+    bool has_left; /* The replica was asked to unsubscribe and has not been reactivated. */
+    bool was_down; /* The instance was already failing before its last update and has not run since. */
+    uint64_t rolled_at_ms; /* Start of the instance's rollout step. */
+    char *preferred_worker; /* The worker planned for a pending update, or NULL. */
+    /* The desired program if it differs from the group's active version, otherwise NULL. */
+    struct program_copy *program;
+    /* The last program that ran and those assigned since, until the desired one runs. The broker session may still hold
+     * their subscriptions. */
+    struct program_list previous;
+    /* Broker sessions exist, created by the first entry of `previous` or, if that is empty, by the desired program. */
+    bool has_run;
+    struct list attention; /* Node in control.attention. */
 };
 
 struct group_version {
@@ -212,40 +226,41 @@ struct group_version {
     char *actor;
     char *request_id;
     uint64_t at_ms;
-    char *spec;                        /* normal form; the active version's text is here too */
+    char *spec; /* The spec in normal form. Also stored for the active version. */
 };
 
 struct rollout {
     uint32_t version;
-    enum rollout_state state;          /* ROLLOUT_NONE: there was no update yet */
+    enum rollout_state state; /* ROLLOUT_NONE until the first update. */
     uint32_t done;
     uint32_t total;
     char *failed_pipeline;
     char *error;
 };
 
-struct rollout_base {                  /* what a rollout that fails returns to */
+struct rollout_base { /* The version that a failed rollout restores. */
     uint32_t version;
-    struct spec *spec;                 /* NULL: the active one, only connectors changed */
-    struct text_list *connectors;      /* of spec */
-    struct connector_list contents;    /* of connectors that changed since */
+    struct spec *spec; /* NULL if only connectors changed. */
+    struct text_list *connectors; /* Connector names for each pipeline of `spec`. */
+    struct connector_list contents; /* Original settings of the connectors that have changed. */
 };
 
 struct group {
     char *id;                          /* UUID */
     char *name;
-    struct spec *spec;                 /* of the active version */
-    struct text_list *connectors;      /* per pipeline of spec: cluster connectors its program uses */
-    uint32_t version;                  /* of spec */
-    uint32_t last_version;             /* ever used: that of a rollout that was taken back stays used */
+    struct spec *spec; /* Spec of the active version. */
+    struct text_list *connectors; /* Names of the cluster connectors used by each pipeline of `spec`. */
+    uint32_t version; /* The active version. */
+    uint32_t last_version; /* Highest version so far. Numbers are not reused after a rollback. */
     struct { struct group_version *items; uint32_t count; } versions;       /* oldest first, at most retention.versions */
     struct rollout rollout;
-    struct rollout_base *base;         /* while it rolls; else NULL */
-    char *diagnostics;                 /* text of a JSON array; NULL: none */
+    struct rollout_base *base; /* NULL unless a rollout is in progress. */
+    char *diagnostics; /* Serialized JSON array, or NULL. */
     uint64_t created_at_ms;
     uint64_t updated_at_ms;
-    struct { struct instance **items; uint32_t count; } instances;          /* in spec order, replicas ascending; the leaving last */
-    uint32_t status_counts[INSTANCE_QUARANTINED + 1];        /* instances by enum instance_status */
+    /* In spec order, then by replica number. Instances that are being removed come last. */
+    struct { struct instance **items; uint32_t count; } instances;
+    uint32_t status_counts[INSTANCE_QUARANTINED + 1]; /* Instance counts, indexed by enum instance_status. */
 };
 
 struct migration {
@@ -259,9 +274,9 @@ struct migration {
     enum migration_status status;
     enum move_reason reason;
     uint64_t epoch;
-    char *error;                       /* of a failed one */
+    char *error; /* Set if the migration failed. */
     uint64_t created_at_ms;
-    uint64_t finished_at_ms;           /* 0: open */
+    uint64_t finished_at_ms; /* 0 while in progress. */
 };
 
 struct history_event {
@@ -269,53 +284,54 @@ struct history_event {
     uint64_t at_ms;
     enum history_kind kind;
     enum subject_type subject_type;
-    char *subject_id;                  /* pipelines: "group/instance" */
+    char *subject_id; /* For a pipeline, "group/instance". */
     char *why;
-    char *detail;                      /* text of a JSON object */
+    char *detail; /* Serialized JSON object. */
     char *actor;
     uint32_t node;
-    char *request_id;                  /* NULL: none */
+    char *request_id; /* May be NULL. */
 };
 
 struct member {
     uint32_t node_id;
-    uint32_t format;                   /* the newest that it knows; 0: it has not said */
-    char *address;                     /* "http://c1:9100" */
-    char *raft_address;                /* NULL: no Raft port */
+    uint32_t format; /* Newest format that the member supports, or 0 if not announced. */
+    char *address; /* API URL, such as "http://c1:9100". */
+    char *raft_address; /* NULL if the member has no Raft port. */
     char *version;
-    bool is_spare;                     /* it does not vote, until it is promoted */
+    bool is_spare; /* The member does not vote until it is promoted. */
 };
 
 struct scaling_policy {
-    uint32_t min_workers;              /* 0: off */
+    uint32_t min_workers; /* 0 disables the policy. */
     uint32_t max_workers;
     double up_threshold;
     double down_threshold;
     uint32_t cooldown_s;
-    char *webhook_url;                 /* NULL: none */
+    char *webhook_url; /* May be NULL. */
 };
 
 struct retention {
-#define KEPT(name, limit, first, least) uint32_t name;
+#define RETENTION(name, limit, initial, minimum) uint32_t name;
 #include "coordinator/control/retention.def"
 };
 extern const struct retention retention_first;
 bool retention_is_sound(const struct retention *retention);
 
-/* Equal commands must give equal states: the last mark at which they are hashed (coordinator/node_state_check.c). Not part of the state. */
+/* The latest comparison of state hashes between coordinators (see coordinator/node_state_check.c). It is not included
+ * in snapshots or in the hash. */
 struct state_check {
-    uint64_t index;                    /* 0: none since the start */
-    uint64_t index_before, at_ms_before;           /* applied_index and applied_at_ms, which the mark itself has changed */
+    uint64_t index; /* Index of the entry that started the check, or 0 if there was none since startup. */
+    uint64_t index_before, at_ms_before; /* Values of applied_index and applied_at_ms before the check's entry. */
     uint64_t leader_hash;
     bool has_leader_hash;
 };
 
 struct control {
     char *cluster_id;                  /* NULL before CLUSTER_CREATED */
-    uint32_t format;                   /* negotiated by the members (format.h); 0: not yet */
-    uint64_t applied_index;            /* of the last command, refused ones included */
-    uint64_t applied_at_ms;            /* its at_ms */
-    uint32_t leader_node;              /* by the last LEADER_CHANGED */
+    uint32_t format; /* The negotiated format (see format.h), or 0 before negotiation. */
+    uint64_t applied_index; /* Index of the last command, even if it was rejected. */
+    uint64_t applied_at_ms; /* Timestamp of the last command. */
+    uint32_t leader_node; /* Set by LEADER_CHANGED. */
     uint64_t leader_term;
     struct map workers;                /* id -> struct worker */
     struct map connectors;             /* name -> struct connector */
@@ -324,23 +340,24 @@ struct control {
     struct map instances;              /* pipeline_id -> struct instance */
     struct map migrations;             /* id -> struct migration, oldest first */
     uint32_t migrations_open;
-    struct map removed_workers;        /* id -> struct removed_worker: incarnations that may not return */
+    struct map removed_workers; /* id -> struct removed_worker. These incarnations may not rejoin. */
     struct member members[LIMIT_RAFT_NODES_MAX];       /* sorted by node_id */
     uint32_t members_count;
-    uint32_t members_removed;          /* bit n: number n, until it is added again */
+    uint32_t members_removed; /* Bit n is set if node n was removed and not added again. */
     struct scaling_policy scaling;
     struct retention retention;
-    struct history_event *history;     /* a ring, oldest at history_first */
+    struct history_event *history; /* Ring buffer with the oldest event at history_first. */
     uint32_t history_capacity;
     uint32_t history_first;
     uint32_t history_count;
     struct map requests;               /* actor and key -> struct idempotency_record (idempotency.h) */
     struct list requests_by_age;
     struct list requests_with_body;
-    uint64_t requests_bytes;           /* of their bodies */
-    struct list attention;             /* instances that are not simply running, by instance.attention */
-    struct list standbys_wanted;       /* instances that run, remember something and have no standby in sync; those with one that copies come first */
-    uint32_t suspects;                 /* instances with deaths */
+    uint64_t requests_bytes; /* Total size of the stored response bodies. */
+    struct list attention; /* Deploying, migrating and failed instances, which the planner must check. */
+    /* Running stateful instances without an in-sync standby. Those with a sync in progress come first. */
+    struct list standbys_wanted;
+    uint32_t suspects; /* Number of instances with a nonzero out-of-memory count. */
     struct state_check check;
 };
 
@@ -350,134 +367,148 @@ struct removed_worker {
 };
 
 struct control *control_new(void);
-void control_free(struct control *c);                                          /* NULL allowed */
+void control_free(struct control *c); /* Accepts NULL. */
 
-/* ---- look-ups; NULL if missing ---- */
+/* ---- lookups (each returns NULL if the object does not exist) ---- */
 struct worker *control_worker(const struct control *c, const char *id);
 struct connector *control_connector(const struct control *c, const char *name);
-struct group *control_group(const struct control *c, const char *id_or_name);  /* a UUID is an id, all else a name */
+struct group *control_group(const struct control *c, const char *id_or_name);
 struct instance *control_instance(const struct control *c, const char *pipeline_id);
-struct instance *group_instance(const struct group *group, const char *name);  /* by instance name */
+struct instance *group_instance(const struct group *group, const char *name);
 struct migration *control_migration(const struct control *c, const char *id);
 const struct member *control_member(const struct control *c, uint32_t node_id);
 const struct member *control_member_at(const struct control *c, const char *address);
 const struct removed_worker *control_removed_worker(const struct control *c, const char *id);
-/* The i-th event, oldest first. */
+/* Returns the history event at position `at`, where 0 is the oldest. */
 const struct history_event *control_history(const struct control *c, uint32_t at);
 
 /* ---- derived views ---- */
 enum group_status group_status(const struct group *group);
 const struct spec_pipeline *instance_spec(const struct instance *instance);
-/* quarantine.c: a worker ran out of memory with it on board; by `now_ms` (wall time) it has not run for long enough since. */
+/* Out-of-memory crashes that lead to quarantine, and the run time that resets the count (see quarantine.c). */
 #define QUARANTINE_DEATHS 3u
 #define QUARANTINE_ACQUITTED_MS 10000u
+/* True if the instance's worker ran out of memory and the instance has not run for QUARANTINE_CLEAR_MS since. */
 bool instance_is_suspect(const struct instance *instance, uint64_t now_ms);
-/* So often, after `more` deaths, that the next one settles it: it must be alone with that. */
+/* True if a suspect's crash count plus `pending_ooms` reaches QUARANTINE_OOM_COUNT. Two such instances must not share a
+ * worker. */
 bool instance_is_on_trial(const struct instance *instance, uint32_t more, uint64_t now_ms);
-/* Who is to run it: the target of its move, else the current one. */
+/* Returns the target assignment during a move, otherwise the current one. */
 const struct assignment *instance_next(const struct instance *instance);
-/* What it shall run. */
+/* Returns the program that the instance should run. */
 struct program_view instance_program(const struct instance *instance);
-/* Its update has not run yet, and what ran before goes on until then: whatever else happens to it, that is what the next worker gets. NULL: none. */
+/* Returns the program that keeps running while an update is pending, or NULL. Moves that are unrelated to the update
+ * use this program. */
 const struct program_copy *instance_former(const struct instance *instance);
-/* What its worker runs, or was told to run if nothing goes on there; and the version of the group that this is of. */
+/* These return the program that is running on the current worker, and its group version. If none is running, they use
+ * the assigned program. */
 struct program_view instance_program_there(const struct instance *instance);
 uint32_t instance_version_there(const struct instance *instance);
-/* Does a new version of its group, which has `next` for it, start it anew? */
+/* True if the instance must be restarted for a new group version in which its program is `next`. */
 bool instance_must_update(const struct instance *instance, struct program_view next);
-/* Its target is to run an update and has not reached the brokers for it: the current worker goes on with what ran before, and whoever that is. */
+/* True if the target of an update has not reached its brokers yet, so the previous program is still in effect. */
 bool instance_is_target_tried(const struct instance *instance);
-/* Of the two, what it gets when it is placed for another reason than its update. */
+/* Returns the spec to use for a move that is unrelated to an update. This is the previous spec while an update is
+ * pending. */
 const struct spec_pipeline *instance_spec_elsewhere(const struct instance *instance);
-/* What its worker, or the target of its move, was told to run at this epoch. */
+/* Returns the program assigned at `epoch`. */
 struct program_view instance_program_at(const struct instance *instance, uint64_t epoch);
-/* An update found no place yet, and the worker that it left runs what was before: nothing that this one says is said of the update. */
+/* True if an update has no eligible worker yet. The current worker still runs the previous program, and its reports
+ * refer to that program. */
 bool instance_awaits_target(const struct instance *instance);
-/* What `worker` shall run, each with its epoch, in a stable order. */
+/* Visits each instance in the worker's desired set, with its epoch, in a stable order. */
 typedef void (*control_desired_fn)(void *arg, const struct instance *instance, uint64_t epoch);
 void control_desired(const struct control *c, const struct worker *worker, control_desired_fn visit, void *arg);
-/* The epoch at which `worker` shall run the instance; 0: not at all. */
+/* Returns the epoch at which `worker` should run the instance, or 0 if it should not. */
 uint64_t instance_desired_epoch(const struct instance *instance, const struct worker *worker);
-/* Its replica was removed: it gives up its subscriptions and works off what its broker session still holds. */
-struct instance *instance_sibling(const struct instance *instance, uint32_t replica);      /* of the same pipeline; NULL: there is none */
-/* `first`, a replica 0, and its siblings would keep what they remember if their pipeline became `next`, with another number of replicas. */
+/* Returns the given replica of the same pipeline, or NULL. */
+struct instance *instance_sibling(const struct instance *instance, uint32_t replica);
+/* True if the pipeline can be rescaled to `next` without losing state. `first` is its replica 0. */
 bool cut_can_lead_to(const struct instance *first, const struct spec_pipeline *next);
+/* True if the replica was asked to unsubscribe and process the rest of its broker session. */
 bool instance_is_draining(const struct instance *instance);
-/* Connectors of the cluster that a program uses, and its dead letter connector last, each once, with the contents that it knows. `out` may be
- * NULL. At most out_max are stored; returns how many there are. */
+/* Stores the settings of up to `out_max` cluster connectors that the program uses, and returns their total number. Each
+ * appears once, with a separate dead letter connector last. `out` may be NULL. */
 uint32_t program_connectors(const struct control *c, struct program_view program, const struct connector_spec **out, uint32_t out_max);
-/* Shall the target of the running move get ready, but not connect yet? */
+/* True if the target of a move should prepare but not connect yet. */
 bool instance_is_target_held(const struct instance *instance);
-/* Shall it say that it is ready only once it reaches its connectors? The source does not, or has something that runs, and this is for the balance
- * alone or for an update. */
+/* True if the target must reach its connectors before it reports as prepared. This applies to probes, rebalancing, and
+ * updates of a running instance. */
 bool instance_must_reach(const struct instance *instance);
-/* It moves because it does not reach a connector, and only if that helps. NULL: no. */
+/* True for a probe, a migration that completes only if the target can reach a connector that the source cannot. Accepts
+ * NULL. */
 bool migration_is_trial(const struct migration *migration);
-/* What a worker says about an instance. */
+/* A worker's status report for an instance. */
 struct report_view {
     uint64_t epoch;
     enum run_state state;
-    const char *error;                 /* NULL: none */
-    uint64_t seq;                      /* 0: not told */
+    const char *error; /* May be NULL. */
+    uint64_t seq; /* 0 if not reported. */
     bool is_former_running;
 };
-/* Would a report of `worker` change the state? For senders that repeat reports until they are known. */
+/* True if applying the report would change the state. Senders repeat a report until this returns false. */
 bool instance_report_matters(const struct instance *instance, const struct worker *worker, struct report_view report);
-/* The worker of a standby says this about it: it follows nothing any more. */
+/* True if a standby that reports this state has stopped replicating. */
 bool standby_has_ended(enum run_state state);
-/* The target of its move says that it could not get what the source had remembered, and leaves it to the standby. */
+/* True if the target of a move reports that it could not fetch the state, and an in-sync standby can take over. */
 bool instance_target_lacks_state(const struct instance *instance, enum run_state state, const char *error);
-/* The same for what the worker that runs the instance says about its standby. */
+/* True if the standby status in the primary's report would change the state. */
 bool instance_lacks_standby_news(const struct instance *instance, const struct worker *worker, uint64_t epoch, uint64_t standby, uint64_t standby_lost);
-/* It runs what has a standby in sync, or is a standby itself, of something that does not move or change: COMMAND_WORKER_SILENT would do something. */
+/* True if COMMAND_WORKER_SILENT would have an effect. This requires the worker to host a standby, or a primary with an
+ * in-sync standby, for an instance that is not being moved or updated. */
 bool worker_is_half_of_a_pair(const struct worker *worker);
-/* Its standby follows what ran before the update that its worker was told to run: the first of `previous`. */
+/* True if an update is pending and the standby still replicates the previous program. */
 bool instance_is_former_followed(const struct instance *instance);
-/* So it gets a standby. */
+/* True if the instance is stateful and therefore needs a standby. */
 bool instance_can_remember(const struct instance *instance);
-/* The worker that has what it remembers on its disk, there or not; NULL: none has. Who else runs it begins anew, unless a standby is in sync. */
+/* Returns the worker that has the instance's latest state, normally on disk, or NULL. The worker may be lost. Without
+ * it or an in-sync standby, the state is reset. */
 const struct worker *instance_keeper(const struct control *c, const struct instance *instance);
-/* True if `worker` must decline the pipeline instead of starting it empty. This happens at most once per ran_epoch,
- * so that a pipeline whose keeper cannot run it still starts. */
+/* True if `worker` must decline the pipeline instead of starting it with empty state. This happens at most once per
+ * ran_epoch, so the pipeline still starts if its state holder cannot run it. */
 bool instance_is_on_other_disk(const struct control *c, const struct instance *instance, const struct worker *worker);
-bool instance_is_on_disk_of(const struct instance *instance, const struct worker *worker);      /* if that runs or follows it */
-/* Why it has no standby in sync; NULL: it has, or remembers nothing, or the copy is under way. */
+/* True if `worker` would store this instance's state on disk as primary or standby. */
+bool instance_is_on_disk_of(const struct instance *instance, const struct worker *worker);
+/* Returns the reason why a stateful instance has no standby. Returns NULL if it has one or needs none. */
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance);
-/* Is it unknown that brokers lost so many of its sessions in this epoch? An epoch counts from 0. */
+/* True if a report contains broker session losses that are not recorded yet. The count restarts at 0 in each epoch. */
 bool instance_lacks_loss(const struct instance *instance, uint64_t epoch, uint64_t sessions_lost);
-/* The highest `seq` of reports of `worker` about `epoch` so far. NULL: it is neither the placement's nor its running move's nor its standby's. */
+/* Returns a pointer to the latest report sequence number for this worker and epoch. Returns NULL unless they match the
+ * current, target or standby assignment. */
 const uint64_t *instance_seq(const struct instance *instance, const struct worker *worker, uint64_t epoch);
-/* Why it does not run: what its placement failed of, or what it waits for, where it shall run. NULL: nothing is known. */
+/* Returns the reason why the instance has failed or is waiting, or NULL if none is known. */
 const char *instance_error(const struct instance *instance);
-/* The current worker runs it no more: it is left out of that one's desired set. */
+/* True if the current worker no longer runs the instance, which is then omitted from that worker's desired set. */
 bool instance_is_gone(const struct instance *instance);
-/* What it is when its move is given up. */
+/* Returns the status that the instance would have if its move were aborted. */
 enum instance_status instance_source_status(const struct instance *instance);
-/* The current worker was told to stop it, for a target that is ready. */
+/* True if the current worker was asked to stop the instance because the target is ready. */
 bool handover_is_told_to_stop(const struct instance *instance);
-/* Its running move cannot go on, and its source was told to stop for it: that worker is the nearest one to run it again. */
+/* True if the source was asked to stop but is still connected, so an aborted move can restart the instance there. */
 bool handover_can_reverse(const struct instance *instance);
-/* Does `worker` run it, as far as is known? */
+/* True if the current worker is running some version of the instance, according to its reports. */
 bool instance_is_run(const struct instance *instance);
-/* Names of the groups that use a connector, for connector_in_use. The caller frees the items' array only. */
+/* Lists the groups that use a connector and returns their number. The caller frees the array *out, but not the
+ * groups. */
 uint32_t control_connector_users(const struct control *c, const char *name, const struct group ***out);
-/* Does it run with older content of this connector than the stored one, because that did not work? */
+/* True if the instance uses older settings of the connector than the stored ones, for example after a rollback. */
 bool instance_lags(const struct instance *instance, const char *connector);
-/* Does what it runs, or its dead letter, use the connector? */
+/* True if the instance's program or dead letter output uses the cluster connector. */
 bool instance_uses(const struct instance *instance, const char *connector);
 
-struct control_counts {       /* for /health, /summary and the gauges; O(workers + groups) */
+struct control_counts { /* Totals for /health, /summary and metrics. */
     uint32_t workers_total;
-    uint32_t workers[5];      /* by enum worker_status */
+    uint32_t workers[5]; /* Indexed by enum worker_status. */
     uint32_t workers_flapping;
     uint32_t groups_total;
-    uint32_t groups[5];       /* by enum group_status */
-    uint32_t placements[INSTANCE_QUARANTINED + 1];        /* by enum instance_status */
+    uint32_t groups[5]; /* Indexed by enum group_status. */
+    uint32_t placements[INSTANCE_QUARANTINED + 1]; /* Indexed by enum instance_status. */
     uint32_t connectors;
     uint32_t migrations_open;
     uint32_t standbys_wanted;
 };
 void control_count(const struct control *c, struct control_counts *out);
 
-/* FNV-1a over the snapshot: equal at equal applied_index on every coordinator. O(state): for checks, not for each apply. */
+/* Returns the FNV-1a hash of the snapshot, which is equal on all coordinators at the same applied_index. This
+ * serializes the whole state, so do not call it after every apply. */
 uint64_t control_hash(const struct control *c);

@@ -1,6 +1,8 @@
-/* A pipeline that cannot connect is not failed: its worker goes on trying, and says why it waits. That is kept apart for the owner
- * and for the target of a move, because the one that counts may become the other. Each worker remembers for which connectors pipelines
- * left it, or tried it in vain: whoever uses one of these goes elsewhere for a while (placement.c). */
+/* Tracks instances that cannot reach a connector. They are not marked as failed, because the worker keeps retrying. The
+ * current worker and the target of a move have separate wait records, since either may end up running the instance.
+ *
+ * Each worker also has a list of connectors that it recently failed to reach. Placement avoids the worker for pipelines
+ * that use them. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
@@ -8,7 +10,8 @@
 
 void waiting_begin(struct change *change, struct instance *instance, struct waiting *waiting, const struct command_report *report)
 {
-    if (waiting->error == NULL) waiting->since_ms = change->cmd->at_ms;        /* else another cause of the same outage */
+    /* A new error during the same outage keeps the original start time. */
+    if (waiting->error == NULL) waiting->since_ms = change->cmd->at_ms;
     mem_replace(&waiting->error, report->error);
     mem_replace(&waiting->connector, report->connector);
     if (instance->told != NULL || instance->handover == HANDOVER_PREPARING) return;
@@ -22,9 +25,10 @@ void waiting_end(struct waiting *waiting)
     *waiting = (struct waiting){ 0 };
 }
 
-/* ---- who was not reached from where ---- */
+/* ---- unreachable connectors per worker ---- */
 
-/* A connector of the cluster is the same for all that use it; one that a program declares itself concerns its pipeline alone. */
+/* True if the record applies to the instance. A cluster connector's record applies to all its users. The record of a
+ * connector declared in a program applies only to that pipeline. */
 static bool is_of(const struct unreached *unreached, const struct instance *instance, const char *connector)
 {
     if (strcmp(unreached->connector, connector) != 0) return false;

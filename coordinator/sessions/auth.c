@@ -1,3 +1,4 @@
+/* Parses API keys and authorizes workers. */
 #include "coordinator/sessions/auth.h"
 
 #include "common/base/mem.h"
@@ -9,7 +10,7 @@ static void keys_add(struct auth_keys *keys, const struct api_key *key)
                                                    .workers = key->workers == NULL ? NULL : mem_strdup(key->workers) };
 }
 
-/* An id, or what ids begin with and a "*". */
+/* A valid pattern is a worker id, or an id prefix followed by "*". */
 static bool is_workers(const char *workers)
 {
     struct text name = text_of(workers);
@@ -23,12 +24,12 @@ static const char *entry_problem(const struct auth_keys *keys, const struct json
     const char *role = json_text_or(entry, "role", NULL);
     *out = (struct api_key){ .key = json_text_or(entry, "key", ""), .name = json_text_or(entry, "name", role),
                              .workers = json_text_or(entry, "workers", NULL) };
-    if (out->key[0] == '\0' || api_key_find(keys->items, keys->count, text_of(out->key)) != NULL) return "needs a \"key\" of its own";
-    if (role == NULL || !api_role_parse(role, &out->role)) return "has no known \"role\" (worker, viewer, operator, admin)";
-    if (!text_is_name(text_of(out->name), LIMIT_NAME_BYTES_MAX)) return "has a \"name\" that is none";
-    if ((out->role == API_ROLE_WORKER) != (json_get(entry, "workers") != NULL)) return "must name \"workers\" if its role is worker, and only then";
+    if (out->key[0] == '\0' || api_key_find(keys->items, keys->count, text_of(out->key)) != NULL) return "needs a unique, non-empty \"key\"";
+    if (role == NULL || !api_role_parse(role, &out->role)) return "needs a \"role\" of worker, viewer, operator or admin";
+    if (!text_is_name(text_of(out->name), LIMIT_NAME_BYTES_MAX)) return "has an invalid \"name\"";
+    if ((out->role == API_ROLE_WORKER) != (json_get(entry, "workers") != NULL)) return "must have \"workers\" if and only if its role is worker";
     if (out->role == API_ROLE_WORKER && (out->workers == NULL || !is_workers(out->workers)))
-        return "has \"workers\" that are neither an id nor, as \"press-*\", what ids begin with";
+        return "has an invalid \"workers\" value. Use a worker id or a prefix such as \"press-*\"";
     return NULL;
 }
 
@@ -48,7 +49,7 @@ int auth_keys_parse(struct auth_keys *out, struct text file, struct text_builder
     struct auth_keys keys = { 0 };
     int rc = json_parse(&root, file, &error);
     if (rc != 0) {
-        text_append_format(why, "the key file is no JSON: %s at line %u", error.message, error.line);
+        text_append_format(why, "the key file is not valid JSON: %s at line %u", error.message, error.line);
         return ERR_PARSE;
     }
     const struct json *list = json_get(root, "keys");
@@ -59,7 +60,7 @@ int auth_keys_parse(struct auth_keys *out, struct text file, struct text_builder
     for (const struct json *entry = json_first(list); rc == 0 && entry != NULL; entry = json_next(entry)) rc = keys_add_json(&keys, entry, why);
     json_free(root);
     if (rc == 0 && auth_strongest_role(&keys) == API_ROLE_WORKER) {
-        text_append_cstr(why, "the key file has keys of workers only: nobody could use the API");
+        text_append_cstr(why, "the key file contains only worker keys. Add a viewer, operator or admin key to use the API");
         rc = ERR_INVALID;
     }
     if (rc != 0) {
@@ -103,11 +104,11 @@ const char *auth_worker_refusal(const struct auth_keys *keys, struct text presen
         if (is_one_of(key->workers, id)) return NULL;
         text_append_format(why, "The key is for worker %s, not for %s", key->workers, id);
     } else if (key->role != API_ROLE_OPERATOR || auth_has_role(keys, API_ROLE_WORKER)) {
-        text_append_cstr(why, "The key is not one of a worker: give it one with the role worker");
+        text_append_cstr(why, "The API key is not a worker key. Use a key with the worker role");
     } else {
         bool is_known = registered != NULL && api_key_find(keys->items, keys->count, text_of(registered)) != NULL;
         if (!is_known || text_is(presented, registered)) return NULL;
-        text_append_format(why, "Worker %s belongs to another key", id);
+        text_append_format(why, "Worker %s was registered with a different API key", id);
     }
     return "forbidden";
 }

@@ -1,23 +1,28 @@
-/* The keys of the API: one from the command line, or a file of many with roles and names. Pure. */
+/* API keys and their roles, from --api-key or from a key file. These functions do no I/O. */
 #pragma once
 
 #include "common/base/text.h"
 #include "common/net/api.h"
 
-struct auth_keys {            /* owned; zeroed is empty: everybody is admin */
+struct auth_keys { /* Free with auth_keys_free. A zeroed struct has no keys, which gives every client admin access. */
     struct api_key *items;
     size_t count;
 };
 
-/* {"keys":[{"key":"s3","role":"operator","name":"ci"},{"key":"s4","role":"worker","workers":"press-*"}]}. An empty list, an unknown role, an empty
- * key or a key given twice is ERR_INVALID, broken JSON ERR_PARSE; *why then gets a sentence without any key in it. *out must be zeroed. */
+/* Parses a key file into *out, which must be zeroed. Example:
+ * {"keys":[{"key":"s3","role":"operator","name":"ci"},{"key":"s4","role":"worker","workers":"press-*"}]}
+ * Returns ERR_PARSE for invalid JSON. Returns ERR_INVALID for an empty list, an unknown role, or an empty or duplicate
+ * key. The message appended to `why` never contains a key. */
 MUST_CHECK int auth_keys_parse(struct auth_keys *out, struct text file, struct text_builder *why);
-/* One admin key; its actor is "admin". Empty: no keys. */
+/* Creates a set with one admin key named "admin", or an empty set if `key` is empty. */
 void auth_keys_single(struct auth_keys *out, struct text key);
-enum api_role auth_strongest_role(const struct auth_keys *keys);         /* NONE without keys */
+enum api_role auth_strongest_role(const struct auth_keys *keys); /* Returns API_ROLE_NONE if there are no keys. */
 bool auth_has_role(const struct auth_keys *keys, enum api_role role);
-/* May who shows `presented` be the worker `id`? NULL: yes; else a code of common/net/api_errors.def, with a sentence in *why. The key of a worker may
- * for the ids that it is bound to, one of an administrator for all. A cluster whose key file has no keys of workers yet has given them some of
- * operators: each of these may for new ids, and for those that it has registered (`registered`: with which key that was, or NULL). */
+/* Checks whether the key `presented` may act as worker `id`. Returns NULL if so. Otherwise returns a code from
+ * common/net/api_errors.def and appends the reason to `why`. `registered` is the key that the worker last registered
+ * with, or NULL.
+ * - An admin key is valid for any id.
+ * - A worker key is valid for the ids that match its pattern.
+ * - An operator key is valid only if no worker keys exist, and only for new ids and ids that it registered. */
 const char *auth_worker_refusal(const struct auth_keys *keys, struct text presented, const char *id, const char *registered, struct text_builder *why);
 void auth_keys_free(struct auth_keys *keys);

@@ -1,5 +1,6 @@
-/* The process as its sessions and its API see it: who it is, and what they ask of it, above all the way to the replicated log. The
- * composition root fills it in. Every function runs on the loop and returns at once; answers come later through callbacks. */
+/* The interface through which the sessions and the API use the rest of the coordinator, mainly the Raft log.
+ * coordinator/node_backend.c implements it. Except for `trial`, all functions run on the event loop and do not block.
+ * Asynchronous results arrive through callbacks. */
 #pragma once
 
 #include <stdbool.h>
@@ -19,15 +20,15 @@ struct backend_message {
     struct text topic, payload;
 };
 struct backend_trial {
-    struct text source;                /* a program */
-    struct text former;                /* another one that gets the same; empty: none */
+    struct text source; /* The program to try. */
+    struct text former; /* A program to run on the same messages for comparison. May be empty. */
     const struct backend_message *messages;
     uint32_t messages_count;
 };
 
 struct backend_job {
-    void (*run)(void *arg, struct bytes_buffer *result);       /* in the child process */
-    void (*done)(void *arg, struct bytes result);              /* borrows result; empty: the job exceeded a limit */
+    void (*run)(void *arg, struct bytes_buffer *result); /* Runs in the forked child. */
+    void (*done)(void *arg, struct bytes result); /* Borrows `result`, which is empty if the job exceeded a limit. */
     void *arg;
     uint32_t cpu_s, timeout_ms;
     size_t memory_bytes;
@@ -39,26 +40,30 @@ struct backend {
     struct net_loop *loop;
     struct telemetry *telemetry;
     uint32_t node_id;
-    uint64_t started_ms;               /* monotonic */
-    uint64_t leaderless_since_ms;      /* wall clock; 0: one is known */
-    char *own_url;                     /* for workers and other coordinators */
-    struct auth_keys keys;             /* of clients and workers */
-    struct seal_keys peer_keys;        /* for sealed calls between coordinators */
-    /* Something about workers or coordinators became known: everything looks at the state again, at the next turn of the loop. */
+    uint64_t started_ms; /* Monotonic time. */
+    uint64_t leaderless_since_ms; /* Wall-clock time at which the leader was lost, or 0 if a leader is known. */
+    char *own_url; /* The URL advertised to workers and other coordinators. */
+    struct auth_keys keys; /* API keys of clients and workers. */
+    struct seal_keys peer_keys; /* Keys for sealed calls between coordinators (common/net/seal.h). */
+    /* Makes all components re-evaluate the state in the next loop iteration. */
     void (*wake)(void *self);
-    /* An error means that done never runs; otherwise it runs once, never inside this call. Borrows command for the call. */
+    /* Proposes a command, which is borrowed only during the call. On success, `done` runs once after this call returns.
+     * On error, `done` is not called. */
     MUST_CHECK int (*propose)(void *self, const struct command *command, uint32_t timeout_ms, replog_done_fn done, void *arg);
     MUST_CHECK int (*barrier)(void *self, uint32_t timeout_ms, replog_done_fn done, void *arg);
     void (*status)(void *self, struct replog_status *out);
-    size_t (*peers)(void *self, struct replog_peer_status *out, size_t out_max);       /* the other members; exact on the leader only */
-    /* URL of a member, from the replicated list, before that from the command line; NULL if unknown. Borrowed for the turn. */
+    /* Fills `out` with the status of the other members and returns their number. The status is exact only on the
+     * leader. */
+    size_t (*peers)(void *self, struct replog_peer_status *out, size_t out_max);
+    /* Returns a member's URL from the replicated state, falling back to the command line. Returns NULL if it is
+     * unknown. The string is valid for this loop iteration only. */
     const char *(*address)(void *self, uint32_t node_id);
     const struct control *(*control)(void *self);
     struct liveness *(*liveness)(void *self);
-    /* Somebody may come into the group: the Raft port is open from now on. ERR_IO, ERR_INVALID with a sentence. */
+    /* Opens the Raft port so that another coordinator can join. On ERR_IO or ERR_INVALID, appends the reason to
+     * `why`. */
     MUST_CHECK int (*open_raft_port)(void *self, struct text_builder *why);
-    /* A file with the state of now (coordinator/backup.h), made beside the loop; passphrase NULL: without secrets. done gets nothing if the machine
-     * has no room for it; an error means that it never runs. */
+    /* See coordinator/backup.h. */
     MUST_CHECK int (*backup)(void *self, const char *passphrase, void (*done)(void *arg, struct bytes file), void *arg);
     /* See coordinator/sandbox.h. */
     MUST_CHECK int (*sandbox)(void *self, struct backend_job *job);
@@ -81,7 +86,8 @@ static inline bool backend_is_leader(const struct backend *backend)
 {
     return backend_status(backend).role == REPLOG_LEADER;
 }
-/* Of another node that leads; NULL: none is known. Borrowed for the turn. */
+/* Stores the leader's id in *leader and returns its URL, which is valid for this loop iteration only. Returns NULL if
+ * no leader is known or this node is the leader. */
 static inline const char *backend_leader_url(const struct backend *backend, uint32_t *leader)
 {
     *leader = backend_status(backend).leader_id;

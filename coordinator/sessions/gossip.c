@@ -1,3 +1,4 @@
+/* Sends the list of connected workers to the other coordinators. */
 #include "coordinator/sessions/gossip.h"
 
 #include "common/base/clock.h"
@@ -9,12 +10,12 @@
 #include "coordinator/sessions/telemetry_share.h"
 
 #define GOSSIP_TIMEOUT_MS 2000u
-#define GOSSIP_SOON_MS 10u               /* what comes in one burst goes out in one message */
+#define GOSSIP_SOON_MS 10u /* Delay that combines a burst of session changes into one message. */
 
 struct peer {
     struct gossip *gossip;
     uint32_t node_id;
-    struct http_client_request *call;    /* at most one at a time */
+    struct http_client_request *call; /* The call in flight, or NULL. */
     struct peer_http way;
 };
 

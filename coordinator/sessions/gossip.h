@@ -1,6 +1,7 @@
-/* The pulse between coordinators: each second, and soon after a session came or went, every other member is told which workers are
- * connected here. Nothing of it is replicated; what is lost is said again. It proves that a coordinator lives: what grows with the
- * pipelines goes its own way (telemetry_share). */
+/* Sends the list of locally connected workers to every other coordinator, once per second and shortly after a session
+ * opens or closes. Gossip bypasses the Raft log, and a lost message is replaced by the next one. It also serves as the
+ * coordinator's heartbeat, so the much larger per-pipeline data is sent separately (telemetry_share.h). All functions
+ * run on the event loop. */
 #pragma once
 
 #include "coordinator/sessions/backend.h"
@@ -11,7 +12,7 @@
 struct gossip;
 
 struct gossip *gossip_new(const struct backend *backend);
-/* Tell the others at the next turn of the loop instead of at the next second. */
+/* Schedules an extra gossip round within a few milliseconds. */
 void gossip_soon(struct gossip *gossip);
 void gossip_stop(struct gossip *gossip);
-void gossip_free(struct gossip *gossip);       /* after the loop is closed; NULL allowed */
+void gossip_free(struct gossip *gossip); /* Call after the event loop is closed. Accepts NULL. */

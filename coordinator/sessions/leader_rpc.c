@@ -1,3 +1,4 @@
+/* Delivers commands and notices of closed sessions to the leader. */
 #include "coordinator/sessions/leader_rpc.h"
 
 #include "common/base/clock.h"
@@ -6,17 +7,18 @@
 #include "coordinator/sessions/peer_http.h"
 
 #define POST_TIMEOUT_MS 3000u
-#define CLOSURE_KEPT_MS 10000u           /* longer than any registration that was on its way when the session ended */
+/* How long a closed session is tracked. Must outlast any registration that was in flight when the session closed. */
+#define CLOSURE_KEPT_MS 10000u
 #define CLOSURE_RETOLD_MS 100u
 
-struct entry {                           /* one command */
-    struct list node;                    /* in queue, or in post->entries, or alone while proposed here */
-    struct list known;                   /* in leader_rpc->known */
+struct entry { /* A command that has not completed yet. */
+    struct list node; /* Link in the queue or in post->entries. Unlinked while the command is proposed locally. */
+    struct list known; /* Link in leader_rpc->outstanding. */
     struct leader_rpc *leader_rpc;
     struct command *command;
-    leader_rpc_done_fn done;                 /* NULL: forgotten */
+    leader_rpc_done_fn done; /* NULL after cancellation. */
     void *arg;
-    bool is_queued;                      /* nobody was told of it yet */
+    bool is_queued; /* The command has not been sent or proposed yet. */
 };
 
 struct closure {
@@ -25,20 +27,20 @@ struct closure {
     uint64_t session;
     enum worker_reason cause;
     uint64_t since_ms;
-    uint64_t told_ms;                    /* 0: never */
+    uint64_t told_ms; /* When the closure was last sent to the leader, or 0 if it must be sent now. */
 };
 
 struct leader_rpc {
     const struct backend *backend;
     struct list queue;
-    struct list known;                   /* every entry that is not answered yet */
+    struct list known; /* All entries that have not completed. */
     struct list closures;
     struct list posts;
     bool is_due;
     bool is_stopped;
 };
 
-struct post {                            /* one request to the leader */
+struct post { /* An HTTP request to the leader. */
     struct list node;
     struct leader_rpc *leader_rpc;
     struct list entries;
@@ -56,7 +58,7 @@ int err_of_name(struct text name)
     return ERR_INVALID;
 }
 
-/* ---- commands ---- */
+/* ---- Commands ---- */
 static void entry_end(struct entry *entry, int status, int result)
 {
     leader_rpc_done_fn done = entry->done;
@@ -91,7 +93,7 @@ static void queue_fail(struct leader_rpc *leader_rpc, int status)
     while (!list_is_empty(&leader_rpc->queue)) entry_end(container_of(leader_rpc->queue.next, struct entry, node), status, 0);
 }
 
-/* ---- closures ---- */
+/* ---- Closed sessions ---- */
 static void closure_free(struct closure *closure)
 {
     list_remove(&closure->node);
@@ -99,7 +101,7 @@ static void closure_free(struct closure *closure)
     free(closure);
 }
 
-/* Does the leader know? An open question only if the state still names the session and counts it as alive. */
+/* Returns true if the replicated state still shows the closed session as alive. */
 static bool closure_is_open(const struct leader_rpc *leader_rpc, const struct closure *closure)
 {
     const struct worker *worker = control_worker(backend_control(leader_rpc->backend), closure->worker_id);
@@ -147,7 +149,7 @@ void leader_rpc_tell_closed(struct leader_rpc *leader_rpc, const char *worker_id
     leader_rpc_wake(leader_rpc);
 }
 
-/* ---- the request to the leader ---- */
+/* ---- Requests to the leader ---- */
 static void post_end(struct post *post, int status, const struct json *results)
 {
     const struct json *result = json_first(results);
@@ -178,7 +180,7 @@ static void on_posted(void *arg, const struct http_response *response)
     json_free(root);
 }
 
-/* Moves as many commands from the queue into the message as one may hold, at least one. */
+/* Moves commands from the queue into the message until it reaches LIMIT_FACTS_BYTES. */
 static void put_commands(struct leader_rpc *leader_rpc, struct json_writer *w, const struct text_builder *message, struct post *post)
 {
     json_field_array(w, "commands");
@@ -212,7 +214,7 @@ static void post_some(struct leader_rpc *leader_rpc, const char *leader_url, uin
     post->call = peer_http_post(backend, leader_url, LEADER_RPC_PATH, text_builder_view(&body), POST_TIMEOUT_MS, on_posted, post);
 }
 
-/* A leader that stands still does not answer. Once another one leads, who waits for that answer asks again instead. */
+/* Cancels requests to previous leaders so that their callers can retry. A stalled leader would not respond. */
 static void leave_others(struct leader_rpc *leader_rpc, uint32_t leader)
 {
     LIST_EACH(node, &leader_rpc->posts) {
@@ -221,7 +223,7 @@ static void leave_others(struct leader_rpc *leader_rpc, uint32_t leader)
     }
 }
 
-/* ---- turns ---- */
+/* ---- Scheduling ---- */
 static void drop_old_closures(struct leader_rpc *leader_rpc, uint64_t now)
 {
     LIST_EACH(node, &leader_rpc->closures) {
@@ -239,7 +241,7 @@ static void on_due(void *arg)
     leader_rpc->is_due = false;
     if (leader_rpc->is_stopped) return;
     drop_old_closures(leader_rpc, now);
-    if (backend_is_leader(backend)) {                      /* closed sessions are in its own liveness already */
+    if (backend_is_leader(backend)) { /* The leader's liveness table already has its own closed sessions. */
         leave_others(leader_rpc, backend->node_id);
         propose_here(leader_rpc);
         return;

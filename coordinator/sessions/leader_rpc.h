@@ -1,6 +1,6 @@
-/* What a coordinator learns about its own workers, on its way to the leader: commands (registrations, reports) and closed sessions.
- * The leader proposes by itself; everybody else posts to it. Nothing is kept for ever: who needs a command applied asks again until
- * the state shows it. */
+/* Delivers worker commands, such as registrations and reports, and notices of closed sessions to the leader. The leader
+ * proposes its commands directly, and a follower posts them to the leader over HTTP. Commands are not retried here. The
+ * caller must retry until the replicated state reflects the command. All functions run on the event loop. */
 #pragma once
 
 #include "common/net/loop.h"
@@ -9,21 +9,24 @@
 #define LEADER_RPC_PATH "/internal/v1/facts"
 
 struct leader_rpc;
-/* status 0: applied on the leader with this result; else unknown, or nobody leads: ask again later. */
+/* If `status` is 0, the leader applied the command with the given result. Otherwise there is no leader or the outcome
+ * is unknown, and the caller should retry later. */
 typedef void (*leader_rpc_done_fn)(void *arg, int status, int result);
 
 struct leader_rpc *leader_rpc_new(const struct backend *backend);
-/* Takes command. done runs once, never inside this call, unless leader_rpc_forget comes first. */
+/* Takes ownership of the command. `done` runs once after this call returns, unless leader_rpc_cancel is called
+ * first. */
 void leader_rpc_propose(struct leader_rpc *leader_rpc, struct command *command, leader_rpc_done_fn done, void *arg);
-/* No done with this arg will run any more; what nobody was told of yet is not proposed. */
+/* Cancels all callbacks with this `arg`, and discards their commands if they have not been sent yet. */
 void leader_rpc_forget(struct leader_rpc *leader_rpc, const void *arg);
-/* The session ended; told to the leader until the state shows that it knows. */
+/* Reports a closed session to the leader, and repeats the report until the replicated state reflects it. */
 void leader_rpc_tell_closed(struct leader_rpc *leader_rpc, const char *worker_id, uint64_t session, enum worker_reason cause);
-/* After applies, changes of leadership, and on ticks. When another one leads, whoever waits for the answer of the last leader is done
- * with ERR_CANCELED: the outcome is unknown. */
+/* Call after applies, after leader changes and on each tick. Calls in flight to a previous leader complete with
+ * ERR_CANCELED, and their outcome is unknown. */
 void leader_rpc_wake(struct leader_rpc *leader_rpc);
-void leader_rpc_stop(struct leader_rpc *leader_rpc);               /* nothing goes out any more */
-void leader_rpc_free(struct leader_rpc *leader_rpc);               /* after the loop is closed; NULL allowed */
+void leader_rpc_stop(struct leader_rpc *leader_rpc); /* Stops sending. */
+void leader_rpc_free(struct leader_rpc *leader_rpc); /* Call after the event loop is closed. Accepts NULL. */
 
-/* The leader's side of the answer: {"results":[{"status":"ERR_OK","result":"ERR_STALE"}]} */
-int err_of_name(struct text name);                     /* ERR_INVALID for an unknown one */
+/* Converts an error name in the leader's response, such as "ERR_STALE", to its code. Returns ERR_INVALID for an unknown
+ * name. */
+int err_of_name(struct text name);

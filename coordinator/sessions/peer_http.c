@@ -1,3 +1,4 @@
+/* Makes HTTP calls to other coordinators and logs persistent failures. */
 #include "coordinator/sessions/peer_http.h"
 
 #include <stdlib.h>
@@ -7,7 +8,8 @@
 #include "common/base/mem.h"
 #include "common/base/url.h"
 
-#define PATIENCE_MS 2500u              /* a member that starts takes messages of Raft first */
+/* Delay before a failure is logged, because a starting member opens its Raft port before its HTTP port. */
+#define PATIENCE_MS 2500u
 
 static int refuse(const char **why, const char *what)
 {
@@ -27,7 +29,7 @@ int peer_url_parse(const char *source, char **out, char **raft_address, const ch
     if (rc == 0 && url.target[0] != '\0') rc = refuse(why, "must have no path");
     if (rc == 0 && !url.has_port) rc = refuse(why, "must have a port");
     if (rc == 0 && has_raft_port && text_parse_u64(raft_port_text, UINT16_MAX, &raft_port) != 0) raft_port = 0;
-    if (rc == 0 && (raft_port == 0 || raft_port > UINT16_MAX)) rc = refuse(why, "must have a Raft port (behind #, or the HTTP port + 1) up to 65535");
+    if (rc == 0 && (raft_port == 0 || raft_port > UINT16_MAX)) rc = refuse(why, "must have a Raft port from 1 to 65535 (given after #, or the HTTP port + 1 by default)");
     if (rc != 0) {
         free(plain);
         return rc;
@@ -50,19 +52,19 @@ static bool has_raft_connection(const struct backend *backend, uint32_t node_id)
 
 static void tell(uint32_t node_id, const char *address, const struct http_response *response)
 {
-    const char *cause = "it does not answer in time", *remedy = "look at its log";
+    const char *cause = "the peer did not respond in time", *remedy = "check the peer's log";
     if (response->status == 401 || response->status == 403) {
-        cause = "it has another secret";
+        cause = "the peer uses a different cluster secret";
         remedy = "give all coordinators the same --cluster-secret-file, or the same admin key";
     } else if (response->status != 0) {
-        cause = "another kind of server answers there";
-        remedy = "correct its --advertise-address, or its URL in --raft-peers";
+        cause = "the server at this URL is not a perun coordinator";
+        remedy = "correct the peer's --advertise-address or its URL in --raft-peers";
     } else if (response->refusal != NULL) {
         cause = response->refusal;
-        remedy = "give all coordinators certificates of the authority that --tls-ca-cert names, for the addresses that they advertise";
+        remedy = "give each coordinator a certificate for its advertised address, signed by the CA in --tls-ca-cert";
     } else if (response->error == ERR_UNREACHABLE) {
-        cause = "nobody listens there";
-        remedy = "correct its --advertise-address, or its URL in --raft-peers";
+        cause = "no server is listening at this URL";
+        remedy = "correct the peer's --advertise-address or its URL in --raft-peers";
     }
     log_event(EVENT_PEER_HTTP_FAILED, "peer=%u url=%s cause=%s remedy=%s", node_id, log_quote(address), log_quote(cause), log_quote(remedy));
 }

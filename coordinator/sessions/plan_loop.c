@@ -1,3 +1,4 @@
+/* Runs the planner on the leader and proposes its commands. */
 #include "coordinator/sessions/plan_loop.h"
 
 #include "common/base/clock.h"
@@ -13,11 +14,11 @@ struct plan_loop {
     struct rng rng;
     void *self;
     void (*on_reconciled)(void *self, const struct reconciliation *done);
-    uint32_t in_flight;                /* commands proposed and not answered */
-    uint32_t refused;                  /* of this batch */
+    uint32_t in_flight; /* Number of proposals that have not completed. */
+    uint32_t refused; /* Number of commands in the current batch that failed. */
     uint64_t backoff_ms;
     struct net_timer *backoff;
-    bool is_due;                       /* a run is scheduled */
+    bool is_due; /* A planner run is scheduled. */
     bool is_stopped;
 };
 
@@ -39,7 +40,8 @@ static void on_backoff(void *arg)
     plan_loop_wake(planner);
 }
 
-/* A refused plan was made on an old state, or a bug of ours: either way it must not spin. */
+/* Plans again after a batch, with exponential backoff if a command was rejected. Rejections come from outdated state or
+ * a planner bug, and must not cause a busy loop. */
 static void batch_end(struct plan_loop *planner)
 {
     if (planner->is_stopped) return;

@@ -1,4 +1,5 @@
-/* Runs control_plan on the leader and proposes what it says, one batch at a time. It owns no policy and no memory beyond a back-off. */
+/* Runs control_plan on the leader and proposes the resulting commands, one batch at a time. It backs off when commands
+ * are rejected, and makes no placement decisions itself. All functions run on the event loop. */
 #pragma once
 
 #include "common/net/loop.h"
@@ -7,22 +8,23 @@
 #include "coordinator/sessions/backend.h"
 
 struct plan_loop;
-struct reconciliation {                                 /* one look at the whole state */
+struct reconciliation { /* Statistics of one planner run. */
     double seconds;
     uint32_t workers_checked;
     uint32_t workers_lost;
 };
 
 struct plan_loop_options {
-    const struct backend *backend;                   /* borrowed */
+    const struct backend *backend; /* Borrowed. */
     struct plan_policy policy;
     uint64_t seed;
     void *self;
-    void (*on_reconciled)(void *self, const struct reconciliation *done);   /* may be NULL */
+    void (*on_reconciled)(void *self, const struct reconciliation *done); /* May be NULL. */
 };
 
 struct plan_loop *plan_loop_new(const struct plan_loop_options *options);
-/* Something changed, or time has passed: plans at the next turn of the loop, unless commands are still on their way. */
+/* Schedules a planner run for the next loop iteration, unless a batch is in flight or the planner is backing off. */
 void plan_loop_wake(struct plan_loop *planner);
-void plan_loop_stop(struct plan_loop *planner);            /* nothing is planned any more */
-void plan_loop_free(struct plan_loop *planner);            /* after the loop and the log are closed; NULL allowed */
+void plan_loop_stop(struct plan_loop *planner); /* Prevents further planner runs. */
+/* Call after the event loop and the Raft log are closed. Accepts NULL. */
+void plan_loop_free(struct plan_loop *planner);

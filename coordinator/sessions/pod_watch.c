@@ -1,3 +1,4 @@
+/* Watches the Kubernetes API for terminated pods. */
 #include "coordinator/sessions/pod_watch.h"
 
 #include <fcntl.h>
@@ -13,31 +14,31 @@
 #include "common/net/http_client.h"
 #include "common/net/tls.h"
 
-#define WATCH_S 240u                     /* asked for; the server ends the answer then */
-#define WATCH_MS_MAX ((WATCH_S + 30u) * 1000u)         /* it has not: the connection is dead */
+#define WATCH_S 240u /* The API server is asked to end each watch after this time. */
+#define WATCH_MS_MAX ((WATCH_S + 30u) * 1000u) /* A watch that lasts longer than this has a dead connection. */
 #define PAUSE_MS 1000u
 #define HEADERS_MS 10000u
-#define EVENT_BYTES_MAX (4u << 20)       /* a pod may have 1.5 MiB */
+#define EVENT_BYTES_MAX (4u << 20) /* A pod object can be as large as 1.5 MiB. */
 #define ACCOUNT_BYTES_MAX 65536u
 
 struct pod_watch {
     struct net_loop *loop;
-    struct tls_context *tls;             /* the authority of Kubernetes is not that of the coordinators */
+    struct tls_context *tls; /* A separate context, because Kubernetes uses a different CA than the coordinators. */
     char *account;
     char *url;
     void (*on_gone)(void *self, const char *host);
     void *self;
     struct http_client_request *call;
-    struct net_timer *timer;             /* of the pause, or of the end of a call */
+    struct net_timer *timer; /* The delay before the next watch, or the timeout of the current watch. */
     struct bytes_buffer line;
-    struct map running;                  /* uid -> address */
-    bool is_failing;                     /* and that was said */
+    struct map running; /* Maps the uid of each running pod to its IP address. */
+    bool is_failing; /* The watch is failing, and the failure has been logged. */
     bool is_stopped;
 };
 
 static void start(void *arg);
 
-/* ---- one event a line ---- */
+/* ---- Parsing watch events, one per line ---- */
 static void forget_running(struct pod_watch *watch)
 {
     MAP_EACH(entry, &watch->running) free(entry->value);
@@ -49,14 +50,15 @@ static void take_pod(struct pod_watch *watch, bool is_deleted, const struct json
     const struct json *status = json_get(pod, "status");
     const char *uid = json_text_or(json_get(pod, "metadata"), "uid", ""), *phase = json_text_or(status, "phase", ""), *host = json_text_or(status, "podIP", "");
     bool is_over = is_deleted || strcmp(phase, "Succeeded") == 0 || strcmp(phase, "Failed") == 0;
-    bool is_alone = !json_bool_or(json_get(pod, "spec"), "hostNetwork", false);        /* else others have its address, too */
+    /* A hostNetwork pod shares its address with other pods. */
+    bool is_alone = !json_bool_or(json_get(pod, "spec"), "hostNetwork", false);
     char *known = map_remove_cstr(&watch->running, uid);
     if (known != NULL && is_over) watch->on_gone(watch->self, known);
     free(known);
     if (!is_over && is_alone && host[0] != '\0') (void)map_put_cstr(&watch->running, uid, mem_strdup(host));
 }
 
-/* Refusals come this way, too: they are no events, and on_done tells them. */
+/* Handles one line of the response. Error bodies also arrive here and are ignored, because on_done logs the failure. */
 static void take_event(struct pod_watch *watch, struct text line)
 {
     struct json *event = NULL;
@@ -84,14 +86,14 @@ static void on_piece(void *arg, struct text piece)
     if (watch->line.length > EVENT_BYTES_MAX) http_client_cancel(watch->call);
 }
 
-/* ---- one answer after the other ---- */
+/* ---- Starting and restarting the watch ---- */
 static void tell_failure(struct pod_watch *watch, unsigned status, const char *cause)
 {
     if (watch->is_failing) return;
     watch->is_failing = true;
     bool is_refused = status == 401 || status == 403;
     log_event(EVENT_POD_WATCH_FAILED, "url=%s status=%u cause=%s remedy=%s", log_quote(watch->url), status, log_quote(is_refused ? "refused" : cause),
-              log_quote(is_refused ? "let the service account watch pods: a Role with the verb watch" : "let this pod reach the API server"));
+              log_quote(is_refused ? "grant the service account a Role that allows it to watch pods" : "allow this pod to reach the Kubernetes API server"));
 }
 
 static void on_done(void *arg, const struct http_response *response)
@@ -111,7 +113,7 @@ static void on_late(void *arg)
     http_client_cancel(watch->call);
 }
 
-/* Kubernetes replaces the token each hour. */
+/* Reads a file of the service account. The content is not cached, because Kubernetes rotates the token every hour. */
 static int read_account(const struct pod_watch *watch, const char *name, struct text_builder *out, struct text_builder *why)
 {
     OWNED(text_builder) path = { 0 }, cause = { 0 };
@@ -126,7 +128,7 @@ static void start(void *arg)
     struct pod_watch *watch = arg;
     OWNED(text_builder) token = { 0 }, header = { 0 }, why = { 0 };
     net_timer_stop(&watch->timer);
-    forget_running(watch);                                               /* the answer begins with all that there are */
+    forget_running(watch); /* A new watch starts by listing all existing pods. */
     watch->line.length = 0;
     if (read_account(watch, "token", &token, &why) != 0) {
         tell_failure(watch, 0, text_builder_cstr(&why));
@@ -141,13 +143,13 @@ static void start(void *arg)
     watch->timer = net_timer_start(watch->loop, WATCH_MS_MAX, 0, on_late, watch);
 }
 
-/* ---- life ---- */
+/* ---- Lifecycle ---- */
 static int make_url(struct pod_watch *watch, struct text_builder *why)
 {
     const char *host = getenv("KUBERNETES_SERVICE_HOST"), *port_text = getenv("KUBERNETES_SERVICE_PORT");
     uint64_t port = 0;
     if (host == NULL || text_parse_u64(text_of(port_text), UINT16_MAX, &port) != 0) {
-        text_append_cstr(why, "--kubernetes-account is for a pod of Kubernetes: KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are not set");
+        text_append_cstr(why, "--kubernetes-account works only inside a Kubernetes pod (KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is not set)");
         return ERR_INVALID;
     }
     OWNED(text_builder) namespace = { 0 };
@@ -170,7 +172,7 @@ int pod_watch_open(struct pod_watch **out, struct net_loop *loop, const char *ac
     text_append_format(&ca, "%s/ca.crt", account);
     int rc = make_url(watch, why);
     if (rc == 0 && tls_context_open(&watch->tls, TLS_CLIENT, &(struct tls_files){ .ca = text_builder_cstr(&ca) }) != 0) {
-        text_append_format(why, "%s has no certificate of an authority", text_builder_cstr(&ca));
+        text_append_format(why, "%s does not contain a CA certificate", text_builder_cstr(&ca));
         rc = ERR_INVALID;
     }
     if (rc != 0) {

@@ -1,5 +1,6 @@
-/* What Kubernetes knows: it says when a pod has ended, which is one more witness where no connection tells - a worker that speaks REST, or one
- * that died together with its coordinator. Only a change is believed: what has ended before the watch began may have had the address of a pod of now. */
+/* Watches the Kubernetes API for terminated pods. This detects worker failures that no closed connection reveals, such
+ * as the failure of a REST worker or of a worker together with its coordinator. Pods that terminated before the watch
+ * started are ignored, because a running pod may have reused their address. */
 #pragma once
 
 #include "common/base/text.h"
@@ -7,9 +8,10 @@
 
 struct pod_watch;
 
-/* `account` is the folder of a service account (token, ca.crt, namespace) that may watch pods. on_gone runs on the loop, with the address that the
- * pod had. The caller owns *out. ERR_INVALID with a sentence: this is no pod, or the folder cannot be used. */
+/* Starts the watch. `account` is the directory of a service account that may watch pods, with the files token, ca.crt
+ * and namespace. on_gone runs on the event loop and receives the pod's IP address. The caller owns *out. Returns
+ * ERR_INVALID with a reason in `why` outside Kubernetes, or if the directory is unusable. */
 MUST_CHECK int pod_watch_open(struct pod_watch **out, struct net_loop *loop, const char *account, void (*on_gone)(void *self, const char *host),
                               void *self, struct text_builder *why);
-void pod_watch_stop(struct pod_watch *watch);          /* NULL allowed */
-void pod_watch_free(struct pod_watch *watch);          /* after the loop is closed; NULL allowed */
+void pod_watch_stop(struct pod_watch *watch); /* Accepts NULL. */
+void pod_watch_free(struct pod_watch *watch); /* Call after the event loop is closed. Accepts NULL. */

@@ -1,3 +1,4 @@
+/* Builds a worker's assignments and sends those that changed. */
 #include "coordinator/sessions/push.h"
 
 #include <inttypes.h>
@@ -6,9 +7,10 @@
 #include "common/base/mem.h"
 #include "common/net/ticket.h"
 
-#define CONNECTORS_OF_INSTANCE_MAX (LIMIT_VPL_CONNECTORS_MAX + 1u)      /* of its program, and the dead letter one */
+/* The program's connectors plus the dead letter connector. */
+#define CONNECTORS_OF_INSTANCE_MAX (LIMIT_VPL_CONNECTORS_MAX + 1u)
 
-/* ---- state -> messages ---- */
+/* ---- Building assignments from the replicated state ---- */
 static struct connector_def connector_of(const struct connector_spec *connector, struct arena *arena)
 {
     const struct label_list *params = &connector->params;
@@ -23,7 +25,7 @@ static bool is_standby(const struct instance *instance, uint64_t epoch)
     return epoch == instance->standby.epoch;
 }
 
-/* It moves to a third worker. */
+/* Returns true if `epoch` is a migration target and a third worker has an in-sync standby. */
 static bool has_other_standby(const struct instance *instance, uint64_t epoch)
 {
     return instance->standby.is_in_sync && epoch == instance->target.epoch;
@@ -49,7 +51,8 @@ static bool is_dealt_out(const struct spec_pipeline *pipeline)
     return pipeline->replicas > 1 && pipeline->partition_key == NULL;
 }
 
-/* Most updates leave the subscriptions as they are: the same program subscribes alike, unless its replicas begin or cease to share. */
+/* Returns true if the previous program may have different subscriptions. An unchanged program has the same
+ * subscriptions, unless its replicas start or stop using a shared subscription. */
 static bool may_subscribe_otherwise(const struct program_copy *former, const struct spec_pipeline *now)
 {
     bool is_same = former->contents.count == 0 && strcmp(former->pipeline.source, now->source) == 0;
@@ -77,7 +80,7 @@ static void former_of(const struct control *control, const struct instance *inst
     out->former = list;
 }
 
-/* Where `worker` gives or takes what epoch `from` of the pipeline remembers, for epoch `to`. */
+/* Appends the URL on `worker` for transferring the pipeline's state from epoch `from` to epoch `to`. */
 static void append_url(const struct instance *instance, const struct worker *worker, const char *what, uint64_t from, uint64_t to, struct text_builder *urls)
 {
     char ticket[TICKET_BYTES];
@@ -93,8 +96,9 @@ static bool is_earlier_heir(const struct instance *instance, uint32_t i)
         if (strcmp(instance->heirs.items[k].worker, instance->heirs.items[i].worker) == 0) return true;
     return strcmp(instance->heirs.items[i].worker, instance->ran_on) == 0;
 }
-/* The worker that ran it has its state, unless that is lost, or is a new process: then it says so. Or one that was to run it after that has fetched
- * it, and did not get to run it. */
+/* Returns the space-separated URLs from which the pipeline's state may be fetched, or NULL. The candidates are the
+ * worker that last ran the pipeline, and later assignees that may have fetched the state but never started. Lost
+ * workers are skipped. A restarted worker reports that it has no state. */
 static const char *state_urls(const struct control *control, const struct instance *instance, const struct worker *worker, uint64_t epoch, struct arena *arena)
 {
     OWNED(text_builder) urls = { 0 };
@@ -119,7 +123,7 @@ static struct run_origin origin_of(const struct control *control, const struct i
                                  .urls = state_urls(control, instance, worker, epoch, arena) };
 }
 
-/* For the worker that runs it. */
+/* Describes the standby to the primary. Returns a zeroed struct for any other assignment. */
 static struct run_standby standby_of(const struct instance *instance, uint64_t epoch, struct arena *arena)
 {
     const struct standby *standby = &instance->standby;
@@ -130,7 +134,8 @@ static struct run_standby standby_of(const struct instance *instance, uint64_t e
                                   .may_fence = true };
 }
 
-/* The state at a marker is asked for by the id of the cut, and for no epoch. */
+/* Returns one URL per replica for fetching its state at the rescale barrier, or "-" for an unavailable replica. These
+ * URLs identify the state by barrier id instead of by epoch. */
 static const char *share_urls(const struct instance *first, uint32_t count, struct arena *arena)
 {
     OWNED(text_builder) urls = { 0 };
@@ -152,7 +157,8 @@ static struct run_cut cut_of(const struct instance *instance, const struct spec_
     struct run_cut cut = { .phase = first->cut.phase, .id = first->cut.id, .from = first->cut.from, .to = first->cut.to,
                            .topic = arena_text(arena, text_builder_view(&topic)).data };
     uint32_t members = cut.from > cut.to ? cut.from : cut.to;
-    if (cut.phase == RUN_CUT_NOW && instance->replica >= members) cut.phase = RUN_CUT_OVER;        /* of an update that was superseded: it never had a share */
+    /* This replica belongs to a superseded update and never owned a partition. */
+    if (cut.phase == RUN_CUT_NOW && instance->replica >= members) cut.phase = RUN_CUT_OVER;
     if (cut.phase == RUN_CUT_NOW) cut.urls = share_urls(first, members, arena);
     return cut;
 }
@@ -208,7 +214,7 @@ static void desired_of(const struct control *control, const struct worker *worke
     *out = (struct wire_desired){ .index = worker->desired_index, .assignments = collect.items, .assignments_count = collect.count };
 }
 
-/* ---- what the worker has and nobody runs any more ---- */
+/* ---- Deleted pipelines that the worker still has ---- */
 static const char **undeployed_room(struct arena *arena, uint32_t count)
 {
     return arena_alloc(arena, ((count < WIRE_UNDEPLOYED_MAX ? count : WIRE_UNDEPLOYED_MAX) + 1) * sizeof(const char *));
@@ -228,13 +234,13 @@ void push_desired(const struct control *control, const struct worker *worker, co
     out->undeployed = undeployed;
 }
 
-/* ---- the first time: everything ---- */
-/* What may change of a pipeline without a new epoch. */
+/* ---- Sending the full set ---- */
+/* The epoch of a sent assignment, and the fields that can change within that epoch. */
 struct told {
     uint64_t epoch;
-    uint64_t standby;                  /* epoch of the one that follows it; 0: none */
+    uint64_t standby; /* The standby's epoch, or 0 if there is no standby. */
     bool is_held, is_draining, is_followed;
-    uint64_t index;                    /* desired_index of the worker when it was last found among what that is to run */
+    uint64_t index; /* The worker's desired_index when this pipeline was last seen among its assignments. */
 };
 
 static void note(struct map *notes, const char *pipeline_id, struct told told)
@@ -275,7 +281,7 @@ static void send_everything(struct push *push, const struct control *control, co
     forget_notes(&before);
 }
 
-/* ---- then: differences ---- */
+/* ---- Sending changes ---- */
 struct difference {
     struct push *push;
     const struct control *control;

@@ -1,27 +1,32 @@
-/* What one worker connection has been told, and what it must be told next: the replicated state says what the worker shall run, the
- * difference to what was sent goes out as Assign and Revoke, everything as Desired. Pure: messages go to a callback. */
+/* Synchronizes a worker's assignments with the replicated state. A session first receives the full set in a Desired
+ * message, and then changes as Assign and Revoke messages. These functions do no I/O. They pass messages to a
+ * callback. */
 #pragma once
 
 #include "common/wire/ws_frame.h"
 #include "coordinator/control/state.h"
 
-struct push {                          /* of one session; zeroed: nothing sent yet */
-    bool has_sent;                     /* a Desired has gone out */
-    uint64_t sent_index;               /* desired_index of the worker when something was sent last */
-    uint64_t index_at_heartbeat;       /* sent_index when the last heartbeat came */
-    struct map sent;                   /* pipeline id -> struct told (push.c). Before the first Desired: what the worker says it has */
+struct push { /* Tracks the assignments sent on one session. Initialize to zero. */
+    bool has_sent; /* A Desired message has been sent. */
+    uint64_t sent_index; /* The worker's desired_index at the last send. */
+    uint64_t index_at_heartbeat; /* The value of sent_index at the last heartbeat. */
+    /* Maps pipeline ids to struct sent_assignment (push.c). Before the first Desired message, it holds the pipelines
+     * that the worker reported. */
+    struct map sent;
 };
 
-/* Sends what the worker has not been told. Cheap when nothing changed. */
+/* Sends the assignments that changed since the last call. This is cheap if nothing changed. */
 void push_step(struct push *push, const struct control *control, const struct worker *worker, const struct ws_desired_sink *sink);
-/* A heartbeat says what the worker acted upon. If that is older than what was sent before its last heartbeat, something was lost on
- * the way: the next push_step sends everything again. */
+/* Detects lost messages. `acted_index` is the index that the worker's heartbeat acknowledges. If it is lower than the
+ * index sent before the previous heartbeat, the next push_step sends the full set again. */
 void push_heartbeat(struct push *push, uint64_t acted_index);
 void push_free(struct push *push);
 
-/* The worker says that it has this pipeline. If nobody runs it any more the next Desired tells it so. */
+/* Records that a connecting worker has this pipeline. If the pipeline was deleted, the next Desired message lists it as
+ * undeployed. */
 void push_claim(struct push *push, const char *pipeline_id, uint64_t epoch);
 
-/* The full set of a worker, for the answer to a REST heartbeat; `running` is what the worker says it has. Memory comes from arena. */
+/* Builds a worker's full set of assignments for the response to a REST heartbeat. `running` lists the pipelines that
+ * the worker reported. The result is allocated in `arena` and borrows strings from the arguments. */
 void push_desired(const struct control *control, const struct worker *worker, const struct run_report *running, uint32_t running_count,
                   struct arena *arena, struct wire_desired *out);

@@ -1,3 +1,4 @@
+/* Buffers, batches and retries the status reports of workers. */
 #include "coordinator/sessions/reports.h"
 
 #include <inttypes.h>
@@ -6,20 +7,22 @@
 #include "common/base/mem.h"
 
 #define REPORTS_PER_COMMAND_MAX 1000u
-#define REPORT_BYTES 512u                /* one without its error */
+#define REPORT_BYTES 512u /* Estimated size of a report, excluding its error message. */
 #define REPORT_RETRY_MS 500u
-#define REPORT_RETRY_FAILED_MS 100u      /* not at once: whoever leads next may not be there yet */
+#define REPORT_RETRY_FAILED_MS 100u /* Retry delay after a failed proposal, which allows time to elect a leader. */
 #define REPORT_LOOK_MS 100u
-#define CAUSES_EVERY_MS 1000u            /* other causes of what waits already go out together, so often */
-#define CROWD 64u                        /* pipelines that come to one worker: that they run goes out together, each REPORT_LOOK_MS */
-#define REPORT_KEPT_MS 30000u            /* for an instance or epoch that is not known here yet */
+#define CAUSES_EVERY_MS 1000u /* Batching interval for new error messages of pipelines that are already waiting. */
+/* When this many pipelines migrate to one worker, their "running" reports are batched every REPORT_RECHECK_MS. */
+#define CROWD 64u
+/* How long to keep a report for an instance or epoch that this node has not applied yet. */
+#define REPORT_KEPT_MS 30000u
 
 struct pending {
-    struct list node;                    /* in reports->fresh or reports->waiting */
-    char *key;                           /* worker + "/" + pipeline id */
+    struct list node; /* Link in reports->fresh or reports->waiting. */
+    char *key; /* "<worker id>/<pipeline id>". */
     char *worker_id;
     char *pipeline_id;
-    uint64_t session;                    /* that it came by */
+    uint64_t session; /* The session on which the report arrived. */
     uint64_t epoch;
     enum run_state state;
     char *error;
@@ -30,21 +33,21 @@ struct pending {
     char *state_lost;
     bool is_former_running;
     uint64_t standby, standby_lost;
-    bool is_early;                       /* counted in reports->early */
+    bool is_early; /* The report is counted in counts.pending_early. */
     uint64_t since_ms;
-    uint64_t send_at_ms;                 /* not before; 0: at once */
+    uint64_t send_at_ms; /* Earliest time to send the report, or 0 for immediately. */
 };
 
 struct reports {
     struct leader_rpc *leader_rpc;
     const struct backend *backend;
     struct map by_key;
-    struct list fresh;                   /* nobody has looked at them since they came or became due */
-    struct list waiting;                 /* until the state moves on, or for their time to be sent again */
+    struct list fresh; /* Reports that are new or have become due, and must be evaluated. */
+    struct list waiting; /* Reports that wait for a state change or for their retry time. */
     struct reports_counts counts;
-    uint32_t in_flight;                  /* commands that are not answered */
-    uint64_t sent_ms;                    /* the last of these */
-    uint64_t looked_index;               /* at which `waiting` was looked through last */
+    uint32_t in_flight; /* Number of commands that have not completed. */
+    uint64_t sent_ms; /* When the last command was sent. */
+    uint64_t looked_index; /* The applied index at the last scan of `waiting`. */
     uint64_t looked_ms;
 };
 
@@ -84,7 +87,8 @@ static void move_to(struct list *list, struct pending *pending)
     list_append(list, &pending->node);
 }
 
-/* One that a newer one has overtaken. Without a number the last word counts. */
+/* Returns true if `report` is older than the buffered report. Within an epoch, a report without a sequence number
+ * counts as newer. */
 static bool is_overtaken(const struct pending *pending, const struct run_report *report)
 {
     return report->epoch < pending->epoch || (report->epoch == pending->epoch && report->seq != 0 && report->seq < pending->seq);
@@ -101,7 +105,8 @@ static bool tells_loss(const struct reports *reports, const struct pending *pend
     return instance != NULL && instance_lacks_loss(instance, pending->epoch, pending->sessions_lost);
 }
 
-/* The next epoch counts anew: this report goes on its way under a key of its own. */
+/* Moves the report to a separate key, so that the next epoch's report does not overwrite it. Its sessions_lost count
+ * must still be delivered, because each epoch counts from zero. */
 static void keep_apart(struct reports *reports, struct pending *pending)
 {
     OWNED(text_builder) key = { 0 };
@@ -154,15 +159,15 @@ void reports_forget_worker(struct reports *reports, const char *worker_id)
     forget_worker(reports, &reports->waiting, worker_id);
 }
 
-/* ---- looking ---- */
+/* ---- Evaluating reports ---- */
 static struct report_view view_of(const struct pending *pending)
 {
     return (struct report_view){ .epoch = pending->epoch, .state = pending->state, .error = pending->error, .seq = pending->seq,
                                  .is_former_running = pending->is_former_running };
 }
 
-/* Does the state lack it? What says the same as the state is lacking too if the state does not know that it is newer: an older report
- * that is still on its way would have the last word. */
+/* Returns true if the report must still be committed. This includes a report that only raises the sequence number.
+ * Otherwise an older report that is still in flight could overwrite the current status. */
 static bool is_open(const struct instance *instance, const struct worker *worker, const struct pending *pending)
 {
     const uint64_t *seq = instance_seq(instance, worker, pending->epoch);
@@ -178,8 +183,10 @@ static bool has_come_in_this(const struct pending *pending, uint64_t period_ms, 
     return now_ms / period_ms == pending->since_ms / period_ms;
 }
 
-/* The cause of an outage may change with every attempt of every pipeline. That it is one is told at once, the rest is not urgent.
- * Neither is it that one of a crowd runs: no result waits for that, and each entry costs every coordinator a look at all of them. */
+/* Returns true if the report should be sent now. Two types of report are not urgent and are batched:
+ * - A new error message for a pipeline that is already waiting. The message may change with every connection attempt.
+ * - A "running" report during a bulk migration. No output depends on it, and each log entry makes every coordinator
+ *   scan all of the migrating pipelines. */
 static bool is_due(const struct instance *instance, const struct pending *pending, uint64_t now_ms)
 {
     bool only_retells = pending->state == RUN_STARTING && instance->target.worker == NULL && instance->current.waiting.error != NULL;
@@ -196,16 +203,16 @@ static enum verdict judge(const struct control *control, const struct pending *p
     const struct instance *instance = control_instance(control, pending->pipeline_id);
     const struct worker *worker = control_worker(control, pending->worker_id);
     bool is_young = now_ms - pending->since_ms < REPORT_KEPT_MS;
-    if (instance == NULL && pending->state == RUN_STOPPED) return VERDICT_DROP;         /* it was deleted: nobody asks any more */
+    if (instance == NULL && pending->state == RUN_STOPPED) return VERDICT_DROP; /* The pipeline was deleted. */
     if (instance == NULL || worker == NULL || instance->last_epoch < pending->epoch) return is_young ? VERDICT_EARLY : VERDICT_DROP;
-    /* A worker says what it runs when it connects. Until the state knows that connection, it may still say that the worker is there, and then that it
-     * was lost: only afterwards it is known what it lacks. */
+    /* A worker reports its pipelines as soon as it connects. Wait until its new session is registered, because until
+     * then the loss of its old session may still be applied and make these reports necessary. */
     if (worker->session != pending->session && is_young) return VERDICT_WAIT;
     if (!is_open(instance, worker, pending)) return VERDICT_DROP;
     return is_due(instance, pending, now_ms) ? VERDICT_SEND : VERDICT_WAIT;
 }
 
-/* Nothing is to be done for it any more: it is too old, or says what is known. */
+/* Counts and frees a report that is stale or is already reflected in the replicated state. */
 static void drop(struct reports *reports, struct pending *pending)
 {
     const struct instance *instance = control_instance(control_of(reports), pending->pipeline_id);
@@ -216,7 +223,8 @@ static void drop(struct reports *reports, struct pending *pending)
     pending_free(reports, pending);
 }
 
-/* Only a change of the state or the time makes another verdict of those that wait: a wake for one new report costs nothing for them. */
+/* Re-evaluates the waiting reports, but only after a state change or after REPORT_RECHECK_MS. This avoids a full scan
+ * for each new report. */
 static void look_at_waiting(struct reports *reports, uint64_t now_ms)
 {
     const struct control *control = control_of(reports);
@@ -231,7 +239,7 @@ static void look_at_waiting(struct reports *reports, uint64_t now_ms)
     }
 }
 
-/* ---- sending ---- */
+/* ---- Sending reports ---- */
 static void fill(struct command *command, struct command_report *item, const struct pending *pending)
 {
     item->worker_id = command_text(command, text_of(pending->worker_id));
@@ -250,7 +258,7 @@ static void fill(struct command *command, struct command_report *item, const str
     item->state_lost = command_text(command, text_of(pending->state_lost));
 }
 
-/* It waits until this coordinator knows what it is about. */
+/* Keeps a report until this node has applied its instance and epoch. Drops the report if too many are buffered. */
 static void hold_early(struct reports *reports, struct pending *pending)
 {
     if (!pending->is_early) {
@@ -265,7 +273,8 @@ static void hold_early(struct reports *reports, struct pending *pending)
     move_to(&reports->waiting, pending);
 }
 
-/* The next ones of `fresh` that are to be sent, as many as one command holds; they wait from now on. */
+/* Fills `due` with as many sendable reports as fit in one command, and moves them from `fresh` to `waiting`. Returns
+ * their number. */
 static uint32_t take_due(struct reports *reports, const struct pending **due, uint64_t now_ms)
 {
     const struct control *control = control_of(reports);
@@ -293,7 +302,8 @@ static uint32_t take_due(struct reports *reports, const struct pending **due, ui
 
 static void on_done(void *arg, int status, int result);
 
-/* One command at a time: what comes meanwhile goes into the next one, so that a mass of reports costs few entries of the log. */
+/* Sends one command at a time. Reports that arrive meanwhile are batched into the next command, which saves log
+ * entries. */
 static void send_some(struct reports *reports, uint64_t now_ms)
 {
     const struct pending *due[REPORTS_PER_COMMAND_MAX];
@@ -309,7 +319,8 @@ static void send_some(struct reports *reports, uint64_t now_ms)
     leader_rpc_propose(reports->leader_rpc, command, on_done, reports);
 }
 
-/* Answered with 0: the state shows it here soon, or it never mattered. */
+/* After a failed proposal, retries the reports sooner. After a successful proposal, they are dropped once this node has
+ * applied it. */
 static void on_done(void *arg, int status, int result)
 {
     struct reports *reports = arg;

@@ -1,3 +1,4 @@
+/* Stores the latest counters of workers and pipelines. */
 #include "coordinator/sessions/telemetry.h"
 
 #include "common/base/mem.h"
@@ -12,7 +13,7 @@ static struct telemetry_worker *worker_of(struct telemetry *telemetry, const cha
     return worker;
 }
 
-/* ---- rows ---- */
+/* ---- Pipeline rows ---- */
 static void row_free(struct telemetry_row *row)
 {
     if (row == NULL) return;
@@ -26,7 +27,7 @@ static void row_key(struct text_builder *out, const char *group, const char *pip
     text_append_format(out, "%s/%s", group == NULL ? "" : group, pipeline);
 }
 
-/* Ages apart: a pipeline without inputs would change each second. */
+/* Compares two rows but ignores seconds_since_last_message, which changes every second for an idle pipeline. */
 static bool is_same_row(const char *a, const char *b)
 {
     static const char age[] = "\"seconds_since_last_message\":", digits[] = "0123456789";
@@ -139,7 +140,7 @@ void telemetry_put_memory(struct json_writer *w, const struct telemetry *telemet
     json_field_u64(w, "memory_limit_bytes", worker == NULL ? 0 : worker->memory_limit_bytes);
 }
 
-/* ---- between coordinators: {"rows":[row, ...]} ---- */
+/* ---- Messages between coordinators, in the form {"rows":[row, ...]} ---- */
 #define MESSAGE_BEGIN "{\"rows\":["
 
 void telemetry_tell(const struct telemetry *telemetry, uint32_t node, void (*send)(void *arg, struct text message), void *arg)
@@ -175,7 +176,7 @@ void telemetry_take(struct telemetry *telemetry, const struct json *message)
     }
 }
 
-/* ---- all workers ---- */
+/* ---- Pruning and totals ---- */
 const struct telemetry_worker *telemetry_worker(const struct telemetry *telemetry, const char *worker_id)
 {
     return map_get_cstr(&telemetry->workers, worker_id);

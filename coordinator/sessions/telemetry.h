@@ -1,4 +1,5 @@
-/* What workers count and nobody replicates: the newest of each pipeline, heard here or told by another coordinator. Pure. */
+/* Stores the latest counters of each worker and pipeline. They come from worker heartbeats or from other coordinators,
+ * and are not in the Raft log. These functions do no I/O and are not thread-safe. Times are monotonic. */
 #pragma once
 
 #include "common/base/map.h"
@@ -7,47 +8,51 @@
 #include "coordinator/control/state.h"
 
 struct telemetry_row {
-    char *json;                        /* its object in GET /metrics */
-    uint64_t revision;                 /* of the telemetry when it changed last; that its connectors are silent for a second more is no change */
-    bool is_present;                   /* scratch of telemetry_prune */
+    char *json; /* The pipeline's JSON object, as returned by GET /api/v1/cluster/metrics. */
+    /* Telemetry revision of the row's last change. Changes to seconds_since_last_message do not count. */
+    uint64_t revision;
+    bool is_present; /* Temporary mark used by telemetry_prune. */
 };
 
 struct telemetry_worker {
     char *id;
-    uint32_t node;                     /* coordinator that heard it */
-    uint64_t at_ms;                    /* monotonic, when it was heard or told */
+    uint32_t node; /* The coordinator that the worker is connected to. */
+    uint64_t at_ms; /* Monotonic time of the last update. */
     uint64_t events_processed;
     uint32_t pipelines_running;
-    uint64_t memory_used_bytes, memory_limit_bytes;      /* as in its heartbeat */
-    uint64_t memory_revision;          /* of the telemetry when these changed last */
-    struct map rows;                   /* "group/pipeline" -> struct telemetry_row */
+    uint64_t memory_used_bytes, memory_limit_bytes; /* From the worker's last heartbeat. */
+    uint64_t memory_revision; /* Telemetry revision at which the memory values last changed. */
+    struct map rows; /* Maps "group/pipeline" to struct telemetry_row. */
 };
 
-struct telemetry {                     /* zeroed is empty */
-    struct map workers;                /* id -> struct telemetry_worker */
-    uint64_t revision;                 /* grows with each change of a row, or of a worker's memory */
+struct telemetry { /* A zeroed struct is empty. */
+    struct map workers; /* Maps worker ids to struct telemetry_worker. */
+    uint64_t revision; /* Incremented whenever a row or a worker's memory values change. */
     uint64_t sampled_total;
     uint64_t sampled_at_ms;
     double events_per_second;
 };
 
 void telemetry_heartbeat(struct telemetry *telemetry, const char *worker_id, uint32_t node, const struct wire_heartbeat *heartbeat, uint64_t now_ms);
-/* The sums, from another coordinator. */
+/* Stores a worker's totals, as received by coordinator `node`. */
 void telemetry_told(struct telemetry *telemetry, const char *worker_id, uint32_t node, uint64_t events_processed, uint32_t pipelines_running,
                     uint64_t now_ms);
 void telemetry_memory(struct telemetry *telemetry, const char *worker_id, uint64_t used_bytes, uint64_t limit_bytes);
-/* Into the object that is open: the memory of a worker; the counters of all placements, added up. */
+/* Writes a worker's memory fields into an open JSON object. */
 void telemetry_put_memory(struct json_writer *w, const struct telemetry *telemetry, const char *worker_id);
+/* Writes the counters summed over all instances into an open JSON object. */
 void telemetry_put_sums(struct json_writer *w, const struct telemetry *telemetry, const struct control *control);
-/* What the workers of `node` count, pipeline by pipeline, in messages of about LIMIT_TELEMETRY_BYTES for telemetry_take. `send` borrows. */
+/* Serializes the pipeline counters of the workers connected to `node`, for telemetry_import on another coordinator.
+ * Calls `send` with borrowed messages of about LIMIT_TELEMETRY_BYTES. */
 void telemetry_tell(const struct telemetry *telemetry, uint32_t node, void (*send)(void *arg, struct text message), void *arg);
 void telemetry_take(struct telemetry *telemetry, const struct json *message);
-/* The row of an instance on the worker that has it now; NULL if that told nothing yet. */
+/* Returns the counters from the instance's current worker, or NULL if that worker has not reported any yet. */
 const struct telemetry_row *telemetry_row(const struct telemetry *telemetry, const struct instance *instance);
-const struct telemetry_worker *telemetry_worker(const struct telemetry *telemetry, const char *worker_id);      /* NULL if unknown */
-/* Forgets the workers that the state does not have, and what others count of pipelines that they do not have any more. */
+/* Returns NULL for an unknown worker. */
+const struct telemetry_worker *telemetry_worker(const struct telemetry *telemetry, const char *worker_id);
+/* Removes deleted workers, and the rows of pipelines that are no longer assigned to the reporting worker. */
 void telemetry_prune(struct telemetry *telemetry, const struct control *control);
-/* Adds the events of all workers up and derives the rate; call it about once a second. */
+/* Updates events_per_second from the total of all workers. Call it about once per second. */
 void telemetry_sample(struct telemetry *telemetry, uint64_t now_ms);
 uint64_t telemetry_total_events(const struct telemetry *telemetry);
 void telemetry_free(struct telemetry *telemetry);

@@ -1,3 +1,4 @@
+/* Sends pipeline counters to the other coordinators. */
 #include "coordinator/sessions/telemetry_share.h"
 
 #include "common/base/clock.h"
@@ -9,17 +10,17 @@
 #define PAUSE_ROUNDS 4u
 #define TIMEOUT_MS 5000u
 
-struct listener {                        /* another coordinator */
+struct listener { /* A coordinator that receives telemetry. */
     struct telemetry_share *share;
     uint32_t node_id;
-    size_t told;                         /* messages of this round */
-    struct http_client_request *call;    /* at most one at a time */
+    size_t told; /* Number of messages sent in this round. */
+    struct http_client_request *call; /* The call in flight, or NULL. */
 };
 
 struct telemetry_share {
     const struct backend *backend;
     struct net_timer *timer;
-    struct text *messages;               /* of this round; owned */
+    struct text *messages; /* The messages of the current round. Owned. */
     size_t count;
     struct listener listeners[LIMIT_RAFT_NODES_MAX + 1];
     uint64_t began_ms;
@@ -51,7 +52,7 @@ static bool is_under_way(const struct telemetry_share *share)
 
 static void tell_next(struct listener *listener);
 
-/* Who does not take a message hears the next round. */
+/* Sends the peer's next message. After a failure, the peer is skipped until the next round. */
 static void on_told(void *arg, const struct http_response *response)
 {
     struct listener *listener = arg;

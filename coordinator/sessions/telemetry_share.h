@@ -1,5 +1,6 @@
-/* What workers count, told to the other coordinators. Apart from gossip, which proves that a coordinator lives: however much there is to
- * tell, each message is small, the next one leaves when the last was answered, and a round is followed by a pause of four times its length. */
+/* Sends pipeline counters to the other coordinators. This is separate from gossip so that large amounts of telemetry
+ * cannot delay coordinator heartbeats. Messages are small, and only one is in flight per peer. Each round is followed
+ * by a pause of at least four times its duration. All functions run on the event loop. */
 #pragma once
 
 #include "coordinator/sessions/backend.h"
@@ -10,4 +11,4 @@ struct telemetry_share;
 
 struct telemetry_share *telemetry_share_new(const struct backend *backend);
 void telemetry_share_stop(struct telemetry_share *share);
-void telemetry_share_free(struct telemetry_share *share);      /* after the loop is closed; NULL allowed */
+void telemetry_share_free(struct telemetry_share *share); /* Call after the event loop is closed. Accepts NULL. */

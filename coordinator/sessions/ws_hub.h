@@ -1,6 +1,8 @@
-/* The WebSockets of workers: who is connected here, since when, and what he was told. A session is born with Identify, is registered
- * through the log, and then hears what the replicated state says about its worker. It ends at once when its socket closes, when it is
- * silent, or when the state names a newer one. Workers without a WebSocket have a session here too, kept alive by REST heartbeats. */
+/* Manages the sessions of the workers connected to this coordinator. All functions run on the event loop.
+ *
+ * A WebSocket session starts with an Identify message, is registered through the Raft log, and then receives the
+ * worker's assignments. It ends when the socket closes, when it times out, or when a newer session replaces it. A
+ * worker without a WebSocket has a session that REST heartbeats keep alive. */
 #pragma once
 
 #include "common/net/http_server.h"
@@ -11,43 +13,51 @@
 struct ws_hub;
 
 struct ws_hub_options {
-    const struct backend *backend;     /* borrowed */
-    struct leader_rpc *leader_rpc;             /* borrowed */
-    struct reports *reports;           /* borrowed */
+    const struct backend *backend; /* Borrowed. */
+    struct leader_rpc *leader_rpc; /* Borrowed. */
+    struct reports *reports; /* Borrowed. */
     uint64_t ping_interval_ms;
-    uint64_t heartbeat_interval_ms;    /* of workers */
-    uint64_t election_ms;              /* the election timeout */
+    uint64_t heartbeat_interval_ms; /* Interval between worker heartbeats. */
+    uint64_t election_ms; /* The Raft election timeout. */
     uint64_t seed;
     void *self;
-    void (*on_change)(void *self);     /* a session came or went */
+    void (*on_change)(void *self); /* Called when a session opens or closes. */
 };
 
 struct ws_hub *ws_hub_new(const struct ws_hub_options *options);
-/* A leader has been heard within an election timeout: what the state says about a worker counts. Else another part of the group may have a
- * leader, and have decided otherwise meanwhile. */
+/* Returns true if this node had contact with a leader within one election timeout. Assignments may be sent only then,
+ * because a leader on the other side of a network partition could have changed them. */
 bool ws_hub_can_confirm(const struct ws_hub *hub);
-/* None has been for longer than elections take. The workers are sent away then, to coordinators that have one; who comes meanwhile is refused. */
+/* Returns true if no leader has been known for several election timeouts. Workers are then disconnected and refused, so
+ * that they move to a coordinator that has a leader. */
 bool ws_hub_is_leaderless(const struct ws_hub *hub);
-/* Accepts the handshake of http. `key` is that of its header, for an Identify that names none. */
+/* Completes the WebSocket handshake. `key` is the API key from the request header, used if the Identify message has
+ * none. */
 void ws_hub_accept(struct ws_hub *hub, struct http_request *http, struct text key);
-/* After applies, changes of leadership and on ticks: registers, pushes, ends what is superseded. */
+/* Registers pending sessions, sends assignments and closes superseded sessions. Call it after applies, after leader
+ * changes and on each tick. */
 void ws_hub_wake(struct ws_hub *hub);
 void ws_hub_count_reports(const struct ws_hub *hub, struct reports_counts *out);
-uint32_t ws_hub_connections(const struct ws_hub *hub);              /* identified and open */
-/* Says Bye with 1001 to everybody. Not a loss: the workers go elsewhere. */
+uint32_t ws_hub_connections(const struct ws_hub *hub); /* Counts the open, identified WebSocket connections. */
+/* Closes all connections with a Bye message and code 1001. The workers are not reported as lost, because they reconnect
+ * to other coordinators. */
 void ws_hub_stop(struct ws_hub *hub);
-void ws_hub_free(struct ws_hub *hub);                               /* after the loop is closed; NULL allowed */
+void ws_hub_free(struct ws_hub *hub); /* Call after the event loop is closed. Accepts NULL. */
 
-/* See ws_join.h. */
+/* Checks whether a worker may join. See join_refusal in ws_join.h. */
 const char *ws_hub_refusal(const struct ws_hub *hub, const struct wire_identity *identity, struct text_builder *why);
 
-/* ---- REST ---- */
+/* ---- REST sessions ---- */
+/* Returns a random, nonzero session id. */
 uint64_t ws_hub_mint_session(struct ws_hub *hub);
-/* Registers the worker with this session on this node; done gets the result of WORKER_JOINED, or a status; see leader_rpc.h. */
+/* Registers a REST session for the worker on this node. `done` receives the result of the WORKER_JOINED command (see
+ * leader_rpc.h). */
 void ws_hub_rest_join(struct ws_hub *hub, const struct wire_identity *identity, uint64_t session, leader_rpc_done_fn done, void *arg);
-/* The session that a worker without WebSocket has here, registered or on its way; 0: none. */
+/* Returns the id of the worker's registered or pending REST session on this node, or 0 if there is none. */
 uint64_t ws_hub_rest_session(const struct ws_hub *hub, const char *worker_id);
-/* A heartbeat of a worker whose state names `session`; keeps it alive here. */
+/* Processes a REST heartbeat and keeps the session alive. `session` must be the worker's session in the replicated
+ * state. */
 void ws_hub_rest_heartbeat(struct ws_hub *hub, const char *worker_id, uint64_t session, const struct wire_heartbeat *heartbeat);
-/* What every worker learns in return. Strings are borrowed from the state for the turn, the list from arena. */
+/* Builds the response to a worker's registration. The list is allocated in `arena`. The strings are borrowed from the
+ * replicated state and are valid for this loop iteration only. */
 void ws_hub_welcome(struct ws_hub *hub, const struct worker *worker, struct arena *arena, struct wire_welcome *out);

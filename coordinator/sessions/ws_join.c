@@ -1,3 +1,4 @@
+/* Admission checks and the registration command for workers. */
 #include "coordinator/sessions/ws_join.h"
 
 #include <inttypes.h>
@@ -5,8 +6,10 @@
 
 #define HOUR_MS 3600000u
 
-/* A later process counts more than all before it, so one with a clock far ahead would keep the id from its successors. The cluster's clock is
- * the one here or that of the newest entry of the log, for machines that begin in 1970. Who only goes on counting from a predecessor may. */
+/* Returns true if the worker's incarnation, normally its start time, is too far in the future. The highest incarnation
+ * wins, so such a process would lock its successors out of the worker id. The reference is the later of the local clock
+ * and the last log entry's time, because some machines boot with a 1970 date. Incrementing the previous incarnation by
+ * one is always allowed. */
 static bool is_clock_ahead(const struct wire_identity *identity, const struct join_facts *facts, const struct worker *worker, uint64_t *clock_ms)
 {
     uint64_t known = worker == NULL ? 0 : worker->incarnation, incarnation = identity->incarnation;
@@ -14,7 +17,8 @@ static bool is_clock_ahead(const struct wire_identity *identity, const struct jo
     return incarnation > *clock_ms && incarnation - *clock_ms > LIMIT_CLOCK_AHEAD_MS && incarnation > known && incarnation - known > 1;
 }
 
-/* Another process has the id, and lives. A later one at the same address is its successor: two cannot listen there. */
+/* Returns true if another live process has this worker id. A newer process at the same address is a restart, because
+ * two processes cannot listen on one address. */
 static bool is_in_use(const struct wire_identity *identity, const struct join_facts *facts, const struct worker *worker)
 {
     if (worker == NULL || worker_is_lost(worker) || worker->address == NULL || identity->incarnation <= worker->incarnation) return false;
@@ -34,12 +38,12 @@ const char *join_refusal(const struct wire_identity *identity, const struct join
     const char *code = auth_worker_refusal(facts->keys, text_of(identity->api_key), id, worker == NULL ? NULL : worker->api_key, why);
     if (code != NULL) return code;
     if (is_clock_ahead(identity, facts, worker, &clock_ms)) {
-        text_append_format(why, "worker %s began %" PRIu64 " hours ahead of the clock here (incarnation): set the clocks", id,
+        text_append_format(why, "the start time (incarnation) of worker %s is %" PRIu64 " hours ahead of the coordinator's clock. Synchronize the clocks", id,
                            (identity->incarnation - clock_ms) / HOUR_MS);
         return "invalid_request";
     }
     if (!is_in_use(identity, facts, worker)) return NULL;
-    text_append_format(why, "Worker %s is in use by the process at %s, which answers: give this one an id of its own, or stop that one", id, worker->address);
+    text_append_format(why, "Worker id %s is in use by a running process at %s. Choose another id or stop that process", id, worker->address);
     return "worker_in_use";
 }
 

@@ -1,4 +1,4 @@
-/* A worker asks to come in: may it, and the command that registers it. Pure. */
+/* Decides whether a worker may join the cluster, and builds its registration command. These functions do no I/O. */
 #pragma once
 
 #include "common/wire/register.h"
@@ -6,14 +6,15 @@
 #include "coordinator/control/liveness.h"
 #include "coordinator/sessions/auth.h"
 
-struct join_facts {                    /* what is known here, borrowed */
+struct join_facts { /* Inputs to the admission check. All pointers are borrowed. */
     const struct auth_keys *keys;
     const struct control *control;
     const struct liveness *liveness;
     uint64_t wall_ms;
-    uint64_t now_ms;                   /* monotonic */
+    uint64_t now_ms; /* Monotonic time. */
 };
-/* NULL: it may. Else a code of common/net/api_errors.def, with a sentence in *why. An incarnation that is too low is judged later, by apply. */
+/* Returns NULL if the worker may join. Otherwise returns a code from common/net/api_errors.def and appends the reason
+ * to `why`. A stale incarnation is rejected later, when the command is applied. */
 const char *join_refusal(const struct wire_identity *identity, const struct join_facts *facts, struct text_builder *why);
 
 struct join {
@@ -22,5 +23,5 @@ struct join {
     uint64_t session;
     enum worker_transport transport;
 };
-/* The caller owns the result. */
+/* Builds the WORKER_JOINED command. The caller owns the result. */
 struct command *join_command(const struct wire_identity *identity, const struct join *join);
