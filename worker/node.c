@@ -1,3 +1,4 @@
+/* Option validation, startup and shutdown of the worker process. */
 #include "worker/node.h"
 
 #include <errno.h>
@@ -28,14 +29,14 @@ static bool is_set(const char *option)
 /* ---- options ---- */
 static int usage(const char *problem, const char *value)
 {
-    fprintf(stderr, "perun server: %s%s%s\n", problem, value == NULL ? "" : ": ", value == NULL ? "" : value);
+    fprintf(stderr, "perun worker: %s%s%s\n", problem, value == NULL ? "" : ": ", value == NULL ? "" : value);
     return EXIT_USAGE;
 }
 
 static int check_pairs(const struct worker_options *o)
 {
-    if (is_set(o->tls_cert) != is_set(o->tls_key)) return usage("--tls-cert and --tls-key belong together", NULL);
-    if (is_set(o->tls_client_cert) != is_set(o->tls_client_key)) return usage("--tls-client-cert and --tls-client-key belong together", NULL);
+    if (is_set(o->tls_cert) != is_set(o->tls_key)) return usage("--tls-cert and --tls-key must be used together", NULL);
+    if (is_set(o->tls_client_cert) != is_set(o->tls_client_key)) return usage("--tls-client-cert and --tls-client-key must be used together", NULL);
     return 0;
 }
 
@@ -50,14 +51,14 @@ static int check_coordinators(const struct worker_options *o)
 
 static int check_options(const struct worker_options *o)
 {
-    if (o->port > UINT16_MAX || o->metrics_port > UINT16_MAX) return usage("a port is at most 65535", NULL);
+    if (o->port > UINT16_MAX || o->metrics_port > UINT16_MAX) return usage("--port and --metrics-port must be at most 65535", NULL);
     if (o->ping_interval_ms == 0 || o->ping_interval_ms > 60000) return usage("--ping-interval-ms must be from 1 to 60000", NULL);
     if (o->ping_misses == 0 || o->ping_misses > 1000) return usage("--ping-misses must be from 1 to 1000", NULL);
     if (o->max_pipelines == 0 || o->max_pipelines > UINT32_MAX) return usage("--max-pipelines must be from 1 to 4294967295", NULL);
     if (o->rate_limit > LIMIT_RATE_LIMIT_MAX) return usage("--rate-limit must be at most 1000000", NULL);
     if (o->threads == 0 || o->threads > 256) return usage("--threads must be from 1 to 256", NULL);
     if (is_set(o->worker_id) && !text_is_name(text_of(o->worker_id), LIMIT_NAME_BYTES_MAX))
-        return usage("--worker-id must be of letters, digits, '_', '.' and '-'", o->worker_id);
+        return usage("--worker-id may contain only letters, digits, '_', '.' and '-'", o->worker_id);
     if (is_set(o->advertise_address) && !url_is_address(o->advertise_address))
         return usage("--advertise-address must be a URL such as http://w1:9000, without a path", o->advertise_address);
     OWNED(text_builder) why = { 0 };
@@ -66,11 +67,11 @@ static int check_options(const struct worker_options *o)
     return rc != 0 ? rc : check_coordinators(o);
 }
 
-/* "zone=a" */
+/* Parses --label values such as "zone=a". */
 static int read_labels(struct node *node)
 {
     const struct option_list *list = &node->options->label;
-    if (list->count > LIMIT_LABELS_MAX) return usage("too many --label", NULL);
+    if (list->count > LIMIT_LABELS_MAX) return usage("too many --label options", NULL);
     node->labels = mem_zalloc_array(list->count + 1, sizeof *node->labels);
     for (size_t i = 0; i < list->count; i++) {
         struct text name, value;
@@ -86,8 +87,8 @@ static int read_labels(struct node *node)
 static int configure_log(const struct node *node)
 {
     struct log_options log = { .node = node->worker_id, .fd = STDOUT_FILENO };
-    if (!log_format_parse(node->options->log_format, &log.format)) return usage("--log-format is text or json", node->options->log_format);
-    if (!log_level_parse(node->options->log_level, &log.level)) return usage("--log-level is error, warn, info or debug", node->options->log_level);
+    if (!log_format_parse(node->options->log_format, &log.format)) return usage("--log-format must be text or json", node->options->log_format);
+    if (!log_level_parse(node->options->log_level, &log.level)) return usage("--log-level must be error, warn, info or debug", node->options->log_level);
     log_configure(&log);
     return 0;
 }
@@ -104,7 +105,7 @@ static int read_options(struct node *node)
     return configure_log(node);
 }
 
-/* ---- closing, in the reverse order of opening ---- */
+/* ---- shutdown ---- */
 static void stop_loop(void *arg)
 {
     struct node *node = arg;
@@ -136,7 +137,7 @@ static void on_host_closed(void *arg)
 {
     struct node *node = arg;
     node->host = NULL;
-    if (node->server != NULL) http_server_drain(node->server);               /* nobody can answer any more */
+    if (node->server != NULL) http_server_drain(node->server); /* Requests cannot be served without the host. */
     if (node->metrics_server != NULL) http_server_drain(node->metrics_server);
     close_metrics_server(node);
 }
@@ -163,7 +164,7 @@ static void on_signal(void *arg, int signal_number)
 {
     struct node *node = arg;
     if (signal_number == SIGHUP) return;
-    if (node->is_stopping) _exit(EXIT_CANNOT_START);         /* asked twice: at once */
+    if (node->is_stopping) _exit(EXIT_CANNOT_START); /* A second signal exits immediately. */
     node->is_stopping = true;
     log_event(EVENT_STOPPING, "signal=%d", signal_number);
     worker_api_on_stopping(node->api);
@@ -171,7 +172,7 @@ static void on_signal(void *arg, int signal_number)
     else node_close(node, 0);
 }
 
-/* ---- opening ---- */
+/* ---- startup ---- */
 static int cannot_start(const char *what, const char *why)
 {
     log_event(EVENT_START_FAILED, "part=%s cause=%s", what, log_quote(why));
@@ -185,7 +186,7 @@ static void open_metrics(struct node *node)
     metric_labels(&labels, "version", version_text());
     metric_labels(&labels, "commit", version_commit());
     metric_labels(&labels, "role", "worker");
-    metric_set(metrics_gauge(node->metrics, "perun_build_info", "Build of this process", text_builder_cstr(&labels)), 1);
+    metric_set(metrics_gauge(node->metrics, "perun_build_info", "Version, commit and role of this process, as labels", text_builder_cstr(&labels)), 1);
 }
 
 static int open_loop(struct node *node)
@@ -199,7 +200,8 @@ static int open_loop(struct node *node)
     return rc == 0 ? 0 : cannot_start("loop", err_text(rc));
 }
 
-/* Two workers would write over what the other one remembers. The lock ends with the process. */
+/* Locks the state directory so that two workers cannot overwrite each other's state. The lock is released when the
+ * process exits. */
 static int lock_state_dir(struct node *node)
 {
     const char *path = node->options->state_dir;
@@ -207,7 +209,7 @@ static int lock_state_dir(struct node *node)
     if (mkdir(path, 0700) != 0 && errno != EEXIST) return cannot_start(path, strerror(errno));
     node->state_dir_fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (node->state_dir_fd < 0) return cannot_start(path, strerror(errno));
-    return flock(node->state_dir_fd, LOCK_EX | LOCK_NB) == 0 ? 0 : cannot_start(path, "another worker uses it: give each its own --state-dir");
+    return flock(node->state_dir_fd, LOCK_EX | LOCK_NB) == 0 ? 0 : cannot_start(path, "the directory is in use by another worker; give each worker its own --state-dir");
 }
 
 /* Coordinators find state by worker id, so a generated id is stored with the state and reused after a restart. */
@@ -326,7 +328,7 @@ static int open_source_of_work(struct node *node)
 static void warn_if_open(const struct node *node)
 {
     bool is_loopback = text_starts_with(text_of(node->options->bind), "127.") || strcmp(node->options->bind, "::1") == 0;
-    if (!is_set(node->options->api_key) && !is_loopback) log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote("no --api-key: everybody is admin"));
+    if (!is_set(node->options->api_key) && !is_loopback) log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote("--api-key is not set, so every client has admin access"));
 }
 
 static int open_parts(struct node *node)
@@ -341,7 +343,7 @@ static int open_parts(struct node *node)
     return open_source_of_work(node);
 }
 
-/* ---- the whole ---- */
+/* ---- main ---- */
 static int run(struct node *node)
 {
     int rc = lock_state_dir(node);

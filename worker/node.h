@@ -1,5 +1,5 @@
-/* The composition root of a worker: opens log, loop, pipeline host, API and agent in this order and closes them in the reverse one.
- * It holds no policy: what runs is said by the coordinators (agent) or, standalone, by the API. */
+/* Entry point of the worker process. It opens the log, event loop, pipeline host, API and agent, and closes them on
+ * shutdown. The coordinators decide which pipelines run. A standalone worker is controlled through its API instead. */
 #pragma once
 
 #include <stdbool.h>
@@ -7,12 +7,16 @@
 
 #include "common/base/options.h"
 
-struct worker_options {                      /* made by the option parser from options.def */
+struct worker_options { /* Generated from options.def and filled in by the option parser. */
 #define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)
 #include "worker/options.def"
 #undef X
 };
 
-/* Runs until SIGTERM, SIGINT or the end of its session. The exit code: 0 stopped in good order, 1 cannot start, 2 bad options,
- * 5 superseded or deleted. */
+/* Runs the worker on the calling thread until SIGTERM, SIGINT or the end of its coordinator session. Returns the exit
+ * status:
+ * - 0: graceful shutdown
+ * - 1: startup failed
+ * - 2: invalid options
+ * - 5: superseded by a newer process, or deleted from the cluster */
 int worker_main(const struct worker_options *options);

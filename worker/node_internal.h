@@ -1,5 +1,4 @@
-/* The parts of the composition root: node (life), node_work (what agent and API ask), standalone (pipelines that
- * the API manages when there is no coordinator). */
+/* Declarations shared by the files of the worker's composition root. Everything here runs on the control loop. */
 #pragma once
 
 #include "common/base/limits.h"
@@ -25,22 +24,22 @@ struct standalone_pipeline {
 struct node {
     const struct worker_options *options;
     char worker_id[LIMIT_NAME_BYTES_MAX + 1];
-    struct named_text *labels;                /* owned, names and values too */
+    struct named_text *labels; /* The node owns the array and its strings. */
     uint32_t labels_count;
     bool is_standalone;
     struct rng rng;
     struct metrics *metrics;
-    struct tls_files peers;                  /* for connections to coordinators and other workers */
+    struct tls_files peers; /* TLS files for connections to coordinators and other workers. */
     struct net_loop *loop;
-    int state_dir_fd;                        /* locked; -1: none */
+    int state_dir_fd; /* Holds the lock on --state-dir, or is -1. */
     struct host *host;
     struct worker_backend backend;
     struct worker_api *api;
     struct http_server *server;
     struct http_server *metrics_server;
     struct agent *agent;
-    struct list fetches;                     /* node_state.c */
-    struct map standalone;                   /* id -> struct standalone_pipeline */
+    struct list fetches; /* State downloads in progress (node_state.c). */
+    struct map standalone; /* Maps a pipeline id to its struct standalone_pipeline. */
     bool is_stopping;
     bool is_closing;
     int exit_code;
@@ -56,7 +55,7 @@ void node_fetch_state(void *self, const char *pipeline_id, const struct run_orig
 void node_cancel_fetches(struct node *node);
 struct worker_backend node_backend(struct node *node);
 /* standalone.c */
-/* Starts what --state-dir remembers. ERR_CORRUPT, ERR_IO: *why names the file. */
+/* Starts the pipelines saved in --state-dir. Returns ERR_CORRUPT or ERR_IO with the file name and the cause in *why. */
 MUST_CHECK int standalone_restore(struct node *node, struct text_builder *why);
 int standalone_start(void *self, const char *id, const char *name, struct text source, char id_out[RNG_UUID_BYTES]);
 bool standalone_stop(void *self, const char *id);

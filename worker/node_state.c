@@ -1,28 +1,30 @@
-/* States of pipelines that come from the workers they ran on before: fetched by HTTP, piece after piece, so that nobody else waits long. */
+/* Downloads a pipeline's state from the worker that ran it before. The state is fetched over HTTP in chunks, so that a
+ * large transfer does not delay other work. */
 
 #include "common/base/mem.h"
 #include "common/net/http_client.h"
 #include "worker/node_internal.h"
 
 #define PIECE_TIMEOUT_MS 5000u
-#define PIECE_BYTES_MIN (64u << 10)          /* but for the last one: who gives byte after byte would be asked without end */
-#define AGAIN_MS 10u                         /* its former owner is just closing */
-#define PATIENCE_MS 10000u                   /* a close takes up to 6 s, writing a large state some more */
-#define PATIENCE_AWAY_MS 1000u               /* with a worker that cannot be reached: it has ended, as a rule */
+/* Minimum size of every chunk but the last. Prevents a peer from prolonging the transfer with tiny chunks. */
+#define PIECE_BYTES_MIN (64u << 10)
+#define AGAIN_MS 10u /* Delay between attempts while the previous worker is stopping the pipeline. */
+#define PATIENCE_MS 10000u /* Stopping a pipeline takes up to 6 s, and serializing a large state adds more time. */
+#define PATIENCE_AWAY_MS 1000u /* This timeout is short because an unreachable worker has usually exited. */
 
 struct fetch {
-    struct list node;                        /* in node->fetches */
+    struct list node; /* Link in node->fetches. */
     struct node *owner;
     char *pipeline_id;
-    char *urls;                              /* of workers that may have it, separated by blanks: asked one after the other, */
-    struct text left;                        /* those behind `url`, */
+    char *urls; /* Space-separated URLs of the workers that may have the state. They are tried in order. */
+    struct text left; /* The URLs after the current `url`. */
     struct text url;
-    uint64_t patience_ms;                    /* and all of them again for so long, if one of them may have it soon */
-    uint64_t patience_away_ms;               /* or is not reached */
-    const char *error;                       /* the first answer that says why not */
+    uint64_t patience_ms; /* The URL list is retried until this long after started_ms. */
+    uint64_t patience_away_ms; /* Retry timeout that applies if a worker is unreachable. */
+    const char *error; /* The first failure, which is reported if no worker provides the state. */
     struct bytes_buffer state;
     uint64_t begun_ms;
-    struct http_client_request *request;     /* NULL: it waits to ask again */
+    struct http_client_request *request; /* NULL while waiting to retry. */
     struct net_timer *timer;
 };
 
@@ -45,7 +47,7 @@ static void ask_first(void *arg)
     ask(fetch);
 }
 
-/* This one does not have it, or not yet: it may for so long. */
+/* Moves on after a worker failed to provide the state. retry_timeout_ms is how long that worker is worth retrying. */
 static void ask_next(struct fetch *fetch, uint64_t patience_ms, const char *error)
 {
     if (fetch->error == NULL) fetch->error = error;
@@ -68,7 +70,7 @@ static void take_piece(struct fetch *fetch, const struct http_response *response
     bytes_buffer_append(&fetch->state, response->body.data, response->body.length);
     bool is_state = text_parse_u64(total, LIMIT_STATE_WRITTEN_BYTES_MAX, &bytes) == 0 && fetch->state.length <= bytes;
     bool is_piece = response->body.length >= PIECE_BYTES_MIN || fetch->state.length == bytes;
-    if (!is_state || !is_piece) fetch_end(fetch, "its former worker gave something else");
+    if (!is_state || !is_piece) fetch_end(fetch, "the previous worker sent an invalid response");
     else if (fetch->state.length == bytes) fetch_end(fetch, NULL);
     else ask(fetch);
 }
@@ -78,13 +80,13 @@ static void on_done(void *arg, const struct http_response *response)
     struct fetch *fetch = arg;
     fetch->request = NULL;
     bool has_others = strchr(fetch->urls, ' ') != NULL;
-    if (response->error == ERR_TIMEOUT) ask_next(fetch, 0, "its former worker did not answer in time");
-    else if (response->error != 0) ask_next(fetch, fetch->patience_away_ms, "its former worker could not be reached");
-    else if (response->status == 503) ask_next(fetch, PATIENCE_MS, "its former worker did not let go of it in time");
-    else if (response->status == 409) ask_next(fetch, has_others ? PATIENCE_AWAY_MS : 0, "its former worker gave it to another one");
+    if (response->error == ERR_TIMEOUT) ask_next(fetch, 0, "the previous worker did not respond in time");
+    else if (response->error != 0) ask_next(fetch, fetch->patience_away_ms, "the previous worker could not be reached");
+    else if (response->status == 503) ask_next(fetch, PATIENCE_MS, "the previous worker did not release the state in time");
+    else if (response->status == 409) ask_next(fetch, has_others ? PATIENCE_AWAY_MS : 0, "the previous worker transferred the state to another worker");
     else if (response->status == 200) take_piece(fetch, response);
-    else if (response->status == 413) fetch_end(fetch, "it was too large to be handed over");
-    else ask_next(fetch, 0, "its former worker does not have it any more");
+    else if (response->status == 413) fetch_end(fetch, "the state was too large to transfer");
+    else ask_next(fetch, 0, "the previous worker no longer has the state");
 }
 
 static void ask(void *arg)
@@ -112,6 +114,6 @@ void node_cancel_fetches(struct node *node)
     LIST_EACH(at, &node->fetches) {
         struct fetch *fetch = container_of(at, struct fetch, node);
         if (fetch->request != NULL) http_client_cancel(fetch->request);
-        else fetch_end(fetch, "the worker stops");
+        else fetch_end(fetch, "the worker is shutting down");
     }
 }

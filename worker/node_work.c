@@ -1,8 +1,8 @@
-/* What agent and API ask of the worker, and what its pipelines tell them. */
+/* Adapters that connect the agent and the API to the pipeline host. */
 #include "common/base/clock.h"
 #include "worker/node_internal.h"
 
-/* ---- orders ---- */
+/* ---- coordinator commands ---- */
 static int on_run(void *self, const struct run_assignment *assignment)
 {
     const struct node *node = self;
@@ -52,7 +52,7 @@ static void on_session_end(void *self, int exit_code)
     node_close(self, exit_code);
 }
 
-/* ---- counters ---- */
+/* ---- heartbeat counters ---- */
 struct filling {
     struct arena *arena;
     struct wire_pipeline_metrics *pipelines;
@@ -130,7 +130,7 @@ struct agent_work node_work(struct node *node)
                                 .on_exit = on_session_end };
 }
 
-/* ---- for the API ---- */
+/* ---- API backend ---- */
 static void add_streams(void *arg, const struct host_view *view)
 {
     uint32_t *streams = arg;
@@ -167,7 +167,7 @@ struct worker_backend node_backend(struct node *node)
                                     .start = standalone_start, .stop = standalone_stop };
 }
 
-/* ---- news ---- */
+/* ---- pipeline status changes ---- */
 void node_on_state(void *self, const struct run_report *report, bool needs_confirm)
 {
     struct node *node = self;

@@ -1,5 +1,5 @@
-/* Pipelines of a worker without coordinator: managed by its API, remembered in --state-dir as one JSON file that is replaced as a
- * whole, so that a crash leaves the old or the new one. */
+/* Manages the pipelines of a worker that runs without a coordinator. The pipeline list is saved in --state-dir as a
+ * JSON file. The file is replaced atomically, so a crash leaves either the old or the new list. */
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -29,7 +29,7 @@ static void replace(const char *path, struct text content)
     if (file_replace(path, content) != 0) log_event(EVENT_STATE_NOT_SAVED, "file=%s cause=%s", log_quote(path), log_quote(strerror(errno)));
 }
 
-/* ---- the list ---- */
+/* ---- saving the pipeline list ---- */
 static void write_document(const struct node *node, struct text_builder *out)
 {
     struct json_writer w = json_writer_of(out);

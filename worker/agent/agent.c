@@ -1,3 +1,4 @@
+/* Passes timer and socket events to the session and performs the resulting effects. */
 #include "worker/agent/agent_internal.h"
 
 #include "common/base/log.h"
@@ -5,9 +6,10 @@
 #include "common/base/url.h"
 
 #define LEAVE_LOOK_MS 20u
-#define LEAVE_QUIET_MS 1500u                 /* nothing goes on: there is no other worker */
-#define LEAVE_MS_MAX 6000u                   /* closing may take 3 s more, and docker kills after 10 */
-#define MEMORY_WATCH_MS 20u                  /* where there is a limit: memory can go fast */
+/* Stop waiting after this long without progress, which usually means that no other worker is available. */
+#define LEAVE_QUIET_MS 1500u
+#define LEAVE_MS_MAX 6000u /* Stopping can take another 3 s, and Docker kills the process after 10 s. */
+#define MEMORY_WATCH_MS 20u /* Poll often, because memory can run out quickly. */
 
 /* ---- sockets ---- */
 static struct agent_socket *socket_of(struct agent *agent, uint32_t link)
@@ -58,7 +60,7 @@ static void on_close(void *self, struct websocket *websocket UNUSED, unsigned co
     agent_end_if_idle(agent);
 }
 
-/* ---- news ---- */
+/* ---- follow-up events ---- */
 static void add_news(struct agent *agent, struct agent_news news)
 {
     if (agent->news_count == agent->news_capacity) {
@@ -118,7 +120,7 @@ static void send_frame(struct agent *agent, struct agent_socket *socket, struct 
 {
     agent_complete(agent, frame);
     int rc = frame->kind == WS_FRAME_HEARTBEAT ? write_heartbeat(agent, socket, &frame->heartbeat) : write_frame(agent, socket, frame);
-    if (rc == ERR_FULL) websocket_abort(socket->socket);       /* on_close follows and the session hears of it */
+    if (rc == ERR_FULL) websocket_abort(socket->socket); /* The session is notified later, through on_close. */
     if (frame->kind == WS_FRAME_REPORT && rc == 0) agent_count_report(agent, frame->report.state);
     if (frame->kind == WS_FRAME_HEARTBEAT) agent_count_heartbeat(agent, "ws", rc == 0 ? "ok" : "failed");
 }
@@ -194,7 +196,7 @@ static void perform(struct agent *agent, struct session_effect *effect)
     UNREACHABLE();
 }
 
-/* ---- stepping ---- */
+/* ---- driving the session ---- */
 static void on_timer(void *arg)
 {
     struct agent *agent = arg;
@@ -203,7 +205,7 @@ static void on_timer(void *arg)
     agent_step(agent, (struct session_event){ .kind = SESSION_TICK });
 }
 
-/* A timer that fires early does no harm, so it is only set anew when it would fire too late. */
+/* An early tick is harmless, so the timer is restarted only if it would fire too late. */
 static void arm(struct agent *agent)
 {
     uint64_t wakeup_ms = session_wakeup_ms(agent->session), now_ms = net_loop_now_ms(agent->loop);
@@ -277,7 +279,7 @@ void agent_complete(struct agent *agent, struct ws_frame *frame)
     }
 }
 
-/* ---- memory: said while there still is somebody to say it ---- */
+/* Sends a heartbeat as soon as memory runs low, so that the coordinator is informed before a possible OOM kill. */
 static void on_memory_timer(void *arg)
 {
     struct agent *agent = arg;
@@ -293,7 +295,7 @@ static void watch_memory(struct agent *agent)
     if (memory_limits_any(&agent->memory)) agent->memory_timer = net_timer_start(agent->loop, MEMORY_WATCH_MS, MEMORY_WATCH_MS, on_memory_timer, agent);
 }
 
-/* ---- life ---- */
+/* ---- startup ---- */
 static void on_start(void *arg)
 {
     struct agent *agent = arg;
@@ -335,8 +337,9 @@ void agent_report(struct agent *agent, const struct run_report *report, bool nee
     agent_step(agent, (struct session_event){ .kind = SESSION_INSTANCE, .report = report, .needs_confirm = needs_confirm });
 }
 
-/* ---- leaving ---- */
-/* How much there is to do yet; 0: nothing. */
+/* ---- shutdown ---- */
+/* Measures the remaining handover work as stateful instances plus unfetched state bytes. Returns 0 when the handover is
+ * complete. */
 static uint64_t work_left(const struct agent *agent)
 {
     struct session_view view = session_look(agent->session);
@@ -348,7 +351,7 @@ static void on_leaving(void *arg)
     uint64_t left = work_left(agent), now_ms = net_loop_now_ms(agent->loop);
     if (left != agent->work_left) agent->went_on_ms = now_ms;
     agent->work_left = left;
-    bool is_stuck = now_ms - agent->went_on_ms >= LEAVE_QUIET_MS || now_ms >= agent->leave_until_ms;        /* nobody takes it */
+    bool is_stuck = now_ms - agent->went_on_ms >= LEAVE_QUIET_MS || now_ms >= agent->leave_until_ms;
     if (left > 0 && !is_stuck) return;
     net_timer_stop(&agent->leaving);
     agent_step(agent, (struct session_event){ .kind = SESSION_STOP });
@@ -401,7 +404,7 @@ void agent_end_if_idle(struct agent *agent)
 {
     if (!agent->is_closing || agent->is_ending || agent->sockets != NULL || agent->probe != NULL || agent->call != NULL) return;
     agent->is_ending = true;
-    net_loop_defer(agent->loop, agent_free, agent);            /* a step may still be running above us */
+    net_loop_defer(agent->loop, agent_free, agent); /* Deferred because agent_step may still be on the call stack. */
 }
 
 void agent_close(struct agent *agent, void (*done)(void *arg), void *arg)

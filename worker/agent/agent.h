@@ -1,5 +1,6 @@
-/* The session with its timer and sockets: it carries out what the session says, over WebSocket and HTTP, and hands work to whoever
- * runs pipelines. One per worker process, on the control loop. */
+/* The agent connects a worker to its coordinators. It drives the session state machine (session.h), performs its
+ * WebSocket and HTTP I/O, and starts and stops pipelines through callbacks. A worker has one agent, which is used only
+ * on the control loop. */
 #pragma once
 
 #include "common/base/metrics.h"
@@ -8,50 +9,55 @@
 
 struct agent;
 
-struct agent_work {                          /* borrowed until agent_close is done; called on the loop */
+struct agent_work { /* Callbacks that control pipelines. They must remain valid until agent_close completes. */
     void *self;
-    /* 0: reports follow by agent_report. Else the instance counts as failed. Borrows assignment. */
+    /* Starts an instance. If this returns 0, the status is reported later through agent_report. Any error marks the
+     * instance as failed. `assignment` is borrowed. */
     int (*run)(void *self, const struct run_assignment *assignment);
-    void (*confirm)(void *self, const struct run_assignment *assignment);         /* of what runs, or is held: it is ours */
+    /* Confirms that this worker owns a running or paused instance. */
+    void (*confirm)(void *self, const struct run_assignment *assignment);
     void (*drain)(void *self, const char *pipeline_id, uint64_t epoch);
-    /* false: there is nothing to stop, it counts as stopped. Else a report follows. */
+    /* Stops an instance and reports the result later. Returns false if nothing is running, in which case the instance
+     * counts as stopped. */
     bool (*end)(void *self, const char *pipeline_id, uint64_t epoch, bool is_undeployed);
     void (*set_link)(void *self, bool is_up);
     void (*forget_epochs)(void *self);
-    /* Bytes that stopped instances remembered and that their next owners have not fetched yet. */
+    /* Returns the size of the state of stopped instances that their new workers have not fetched yet. */
     uint64_t (*states_left)(void *self);
-    /* Counters and connector health; what it points to lives in the arena. */
+    /* Fills in the counters and connector health. Referenced data must be allocated from `arena`. */
     void (*fill_heartbeat)(void *self, struct arena *arena, struct wire_heartbeat *heartbeat);
-    /* The session has ended: everything is stopped. Close the agent. */
+    /* The session has ended and its instances are stopped. The owner must now close the agent. */
     void (*on_exit)(void *self, int exit_code);
 };
 
-struct agent_options {                       /* copied, but for loop, metrics and work.self */
+struct agent_options { /* Copied by agent_open, except that loop, metrics and work.self are borrowed. */
     struct net_loop *loop;
     struct session_options session;
-    const char *api_key;                     /* "" or NULL: none */
-    const char *advertise_address;           /* "" or NULL: made of the next three */
-    const char *bind;                        /* 0.0.0.0 and :: are replaced by our end of the coordinator's connection */
+    const char *api_key; /* Empty or NULL if no key is used. */
+    const char *advertise_address; /* If empty or NULL, the address is built from bind, port and is_tls. */
+    const char *bind; /* 0.0.0.0 and :: are replaced by the local address of the coordinator connection. */
     uint16_t port;
     bool is_tls;
     const struct named_text *labels;
     uint32_t labels_count;
     uint32_t cpu_cores;
     uint32_t max_pipelines;
-    bool keeps_state;                        /* wire_identity */
+    bool keeps_state; /* The worker has a state directory. Sent in the Identify message. */
     const char *version;
-    struct metrics *metrics;                 /* borrowed until agent_close is done */
+    struct metrics *metrics; /* Borrowed until agent_close completes. */
     struct agent_work work;
 };
 
-/* The caller owns it. It dials at the next turn of the loop. */
+/* Creates an agent that the caller owns. It starts connecting in the next loop iteration. */
 struct agent *agent_open(const struct agent_options *options);
-/* An instance changed its state, or asks to be confirmed. */
+/* Reports a status change of an instance. Set needs_confirm if a coordinator must confirm that this worker still owns
+ * the instance. */
 void agent_report(struct agent *agent, const struct run_report *report, bool needs_confirm);
-/* If something here is remembered, others get the time to take it over. Stops every instance, reports that, says goodbye; then on_exit(0). */
+/* Starts a graceful shutdown. Other workers first get time to take over stateful pipelines. The agent then stops all
+ * instances, reports them, sends Bye and calls on_exit with status 0. */
 void agent_stop(struct agent *agent);
-/* Cuts whatever is still open; done runs on the loop when the agent is freed. */
+/* Aborts any open connections, frees the agent and then calls `done`. */
 void agent_close(struct agent *agent, void (*done)(void *arg), void *arg);
 struct session_view agent_look(const struct agent *agent);
-/* Brings the gauges of perun_worker_ up to date; call it before rendering. */
+/* Updates the agent's metrics. Call this before rendering them. */
 void agent_collect_metrics(struct agent *agent);

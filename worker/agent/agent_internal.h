@@ -1,3 +1,4 @@
+/* State and functions shared by the source files of the agent. */
 #pragma once
 
 #include "common/net/http_client.h"
@@ -9,21 +10,21 @@
 #define REST_TIMEOUT_MS 3000u
 #define PROBE_TIMEOUT_MS 1000u
 
-struct agent_socket {                        /* one WebSocket; freed in its on_close */
+struct agent_socket { /* A WebSocket to a coordinator. Freed in its on_close callback. */
     struct agent_socket *next;
     struct agent *agent;
-    uint32_t link;                           /* 0: the session has let go of it */
+    uint32_t link; /* The session's link id, or 0 once the session has closed the link. */
     struct websocket *socket;
     struct websocket_handler handler;
 };
 
-struct agent_news {                          /* what carrying out an effect brought about: the session hears of it right after */
-    enum session_event_kind kind;            /* INSTANCE or LINK_CLOSED */
+struct agent_news { /* An event caused by performing an effect. It is passed to the session after the current step. */
+    enum session_event_kind kind; /* SESSION_INSTANCE or SESSION_LINK_CLOSED. */
     uint32_t link;
     char *pipeline_id;
     uint64_t epoch;
     enum run_state state;
-    const char *error;                       /* static */
+    const char *error; /* A static string. */
 };
 
 struct agent {
@@ -37,35 +38,37 @@ struct agent {
     char *advertise_address;
     char *bind;
     char *version;
-    char *local_address;                     /* our end of the last connection to a coordinator */
+    char *local_address; /* Local IP address of the most recent coordinator connection. */
     uint16_t port;
     bool is_tls;
     struct wire_capacity capacity;
     bool keeps_state;
-    struct named_text *labels;                /* names and values owned */
+    struct named_text *labels; /* The agent owns the array and its strings. */
     uint32_t labels_count;
 
-    uint32_t silence_ms;                     /* a coordinator that takes nothing that long is given up */
+    uint32_t silence_ms; /* Disconnect from a coordinator that stops reading for this long. */
     struct memory_limits memory;
-    struct net_timer *leaving;               /* looks whether others have taken over what is remembered here */
+    /* During shutdown, polls whether other workers have taken over the stateful pipelines. */
+    struct net_timer *leaving;
     uint64_t work_left, went_on_ms, leave_until_ms;
-    struct net_timer *memory_timer;          /* NULL: there is no limit to watch */
+    struct net_timer *memory_timer; /* NULL if the process has no memory limit. */
     bool is_short_of_memory;
     struct net_timer *timer;
     uint64_t timer_at_ms;
     struct agent_socket *sockets;
     struct http_client_request *probe;
-    struct http_client_request *call;        /* register or heartbeat */
-    uint32_t told_pipelines;                 /* by REST: a heartbeat tells of as many as fit, the next goes on behind them */
-    struct arena in;                         /* the message that is being handled */
-    struct arena out;                        /* the message that is being written */
+    struct http_client_request *call; /* The register or heartbeat request in flight. */
+    /* Index of the first pipeline in the next REST heartbeat. Needed when the pipelines do not fit into one message. */
+    uint32_t told_pipelines;
+    struct arena in; /* Memory for the incoming message. */
+    struct arena out; /* Memory for the outgoing message. */
     struct text_builder text;
     struct agent_news *news;
     uint32_t news_count;
     uint32_t news_capacity;
     bool is_stepping;
     bool is_closing;
-    bool is_ending;                          /* agent_free is on its way */
+    bool is_ending; /* agent_free has been scheduled. */
     void (*done)(void *arg);
     void *done_arg;
 };
@@ -73,7 +76,8 @@ struct agent {
 /* agent.c */
 void agent_step(struct agent *agent, struct session_event event);
 void agent_end_if_idle(struct agent *agent);
-void agent_complete(struct agent *agent, struct ws_frame *frame);     /* what only the agent knows: address, key, counters */
+/* Fills in the fields that the session does not have, such as the address, labels and counters. */
+void agent_complete(struct agent *agent, struct ws_frame *frame);
 /* agent_rest.c */
 void agent_probe(struct agent *agent, const char *url);
 void agent_register(struct agent *agent, const char *url, struct ws_frame *frame);

@@ -1,10 +1,10 @@
-/* The calls of the REST fallback, and the question whether home is ready again. */
+/* HTTP calls for the REST fallback and for probing whether the home coordinator is ready. */
 #include "worker/agent/agent_internal.h"
 
 #define WORKERS_PATH "/api/v1/cluster/workers/"
 
 struct rest_answer {
-    struct json *body;                       /* NULL: none, or no JSON */
+    struct json *body; /* NULL if the body is missing or is not JSON. */
     const char *code;
     uint64_t incarnation;
 };
@@ -40,7 +40,7 @@ static void post(struct agent *agent, const char *url, const char *path, struct 
     struct http_header key = { .name = "x-api-key", .value = agent->api_key };
     text_builder_clear(&agent->text);
     text_append_format(&agent->text, "%s" WORKERS_PATH "%s", url, path);
-    if (agent->call != NULL) return;         /* its answer is still to come and serves this one too */
+    if (agent->call != NULL) return; /* Only one request is in flight at a time. Its response also serves this call. */
     agent->call = http_client_start(agent->loop, &(struct http_call){ .method = HTTP_POST, .url = text_builder_cstr(&agent->text),
                                                                       .headers = &key, .headers_count = agent->api_key == NULL ? 0 : 1,
                                                                       .content_type = "application/json", .body = body,

@@ -1,3 +1,4 @@
+/* Reads memory limits and usage from cgroups, getrlimit and /proc. */
 #include "worker/agent/memory_watch.h"
 
 #include <fcntl.h>
@@ -8,9 +9,9 @@
 #include <unistd.h>
 
 #define FILE_BYTES_MAX 4096
-#define NO_LIMIT_BYTES (UINT64_C(1) << 60)       /* version 1 says "none" by a number near 2^63 */
+#define NO_LIMIT_BYTES (UINT64_C(1) << 60) /* cgroup v1 represents "unlimited" as a number close to 2^63. */
 
-/* ---- pure ---- */
+/* ---- parsing ---- */
 bool memory_limit_path(const char *groups, bool is_v1, struct text_builder *out)
 {
     struct text rest = text_of(groups), line, id, controllers, path;
@@ -27,7 +28,7 @@ bool memory_limit_path(const char *groups, bool is_v1, struct text_builder *out)
 
 uint64_t memory_limit_of(const char *content)
 {
-    uint64_t bytes = strtoull(content, NULL, 10);                /* "max" is 0 */
+    uint64_t bytes = strtoull(content, NULL, 10); /* "max" parses as 0. */
     return bytes >= NO_LIMIT_BYTES ? 0 : bytes;
 }
 
@@ -52,7 +53,7 @@ struct memory_use memory_use_of(const struct memory_limits *limits, const char *
     return nearest;
 }
 
-/* ---- this process ---- */
+/* ---- reading limits and usage ---- */
 static bool read_file(const char *path, char *out)
 {
     int fd = open(path, O_RDONLY | O_CLOEXEC);

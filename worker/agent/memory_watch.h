@@ -1,4 +1,5 @@
-/* How near this process is to the end of its memory: its own use against what its control group and its resource limits leave it. */
+/* Measures the memory use of this process against its cgroup and resource limits. The functions have no shared
+ * state. */
 #pragma once
 
 #include <stdbool.h>
@@ -6,25 +7,28 @@
 
 #include "common/base/text.h"
 
-struct memory_limits {                       /* bytes; 0: none */
-    uint64_t resident;                       /* of the control group, version 1 or 2 */
+struct memory_limits { /* All limits are in bytes. 0 means unlimited. */
+    uint64_t resident; /* The cgroup limit (v1 or v2). */
     uint64_t size;                           /* RLIMIT_AS */
     uint64_t data;                           /* RLIMIT_DATA */
 };
-struct memory_use {                          /* against the limit that is nearest; all 0: no limit */
+/* Usage of the limit that is closest to exhaustion. Without any limit, limit_bytes is 0 and used_bytes is the resident
+ * size. */
+struct memory_use {
     uint64_t used_bytes;
     uint64_t limit_bytes;
 };
 
 void memory_limits_read(struct memory_limits *out);
 bool memory_limits_any(const struct memory_limits *limits);
-/* Reads /proc; a few microseconds. */
+/* Reads the current usage from /proc, which takes a few microseconds. */
 struct memory_use memory_use_now(const struct memory_limits *limits);
 
-/* ---- pure ---- */
-/* `statm`: the content of /proc/self/statm, in pages. */
+/* ---- parsing (no I/O) ---- */
+/* Computes the usage from the content of /proc/self/statm, whose values are in pages. */
 struct memory_use memory_use_of(const struct memory_limits *limits, const char *statm, uint64_t page_bytes);
-/* From the content of /proc/self/cgroup: the file that holds the limit of version 1 or 2 below /sys/fs/cgroup; false: not named. */
+/* Appends the path of the cgroup v1 or v2 memory limit file. `groups` is the content of /proc/self/cgroup. Returns
+ * false if it has no entry for that version. */
 bool memory_limit_path(const char *groups, bool is_v1, struct text_builder *out);
-/* The content of such a file; 0: "max", nothing, or so large that it is none. */
+/* Parses a cgroup memory limit file. Returns 0 (unlimited) for "max", an empty file or a huge value. */
 uint64_t memory_limit_of(const char *content);

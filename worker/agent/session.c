@@ -1,3 +1,4 @@
+/* Creates the session, dispatches its events and handles shutdown. */
 #include "worker/agent/session_internal.h"
 
 #include "common/base/mem.h"
@@ -19,7 +20,7 @@ void session_effects_free(struct session_effects *effects)
     *effects = (struct session_effects){ 0 };
 }
 
-/* Valid until the next call. */
+/* Appends an effect. The returned pointer is valid until the next call. */
 struct session_effect *session_emit(struct session *s, enum session_effect_kind kind)
 {
     struct session_effects *out = s->out;
@@ -80,7 +81,7 @@ void session_free(struct session *s)
     free(s);
 }
 
-/* ---- the end ---- */
+/* ---- shutdown and event dispatch ---- */
 static void finish(struct session *s)
 {
     session_links_close_all(s, WS_CLOSE_GOING_AWAY, "going away");

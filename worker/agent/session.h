@@ -1,46 +1,48 @@
-/* A worker's side of the control protocol as a pure state machine: events in, effects out (api, section 5).
+/* The worker's side of the control protocol, as a state machine that turns events into effects. It does no I/O, and the
+ * caller supplies the time and the random seed. Not thread-safe.
  *
- * It dials its home (the first URL), else the next coordinator it knows, identifies itself, and does what Desired, Assign and Revoke
- * say, level-triggered and by epoch. It notices silence, moves to another coordinator, back home when home is ready, and falls back
- * to REST when no coordinator lets it upgrade. Everything it keeps is in memory; time and seed are arguments. */
+ * The session connects to its home coordinator (the first URL), or to another coordinator if that fails, and identifies
+ * the worker. It then applies Desired, Assign and Revoke commands, which are idempotent and ordered by epoch. If the
+ * coordinator stops responding, the session switches to another and returns home once the home coordinator is ready. If
+ * no coordinator accepts a WebSocket, the session falls back to REST. */
 #pragma once
 
 #include "common/wire/ws_frame.h"
 
-#define SESSION_EXIT_SUPERSEDED 5            /* exit code: superseded by another process, or deleted */
+#define SESSION_EXIT_SUPERSEDED 5 /* Exit status of a worker that was deleted or was superseded by a newer process. */
 
 struct session;
 
-struct session_options {                     /* copied */
+struct session_options { /* Copied by session_new. */
     const char *worker_id;
-    uint64_t incarnation;                    /* wall clock ms at process start */
-    const char *const *urls;                 /* of coordinators; the first is home */
-    uint32_t urls_count;                     /* at least 1 */
+    uint64_t incarnation; /* Start time of the process in Unix milliseconds. */
+    const char *const *urls; /* Coordinator URLs. The first is the home coordinator. */
+    uint32_t urls_count; /* At least 1. */
     uint32_t ping_interval_ms;
     uint32_t ping_misses;
-    uint64_t seed;                           /* of the jitter */
+    uint64_t seed; /* Seed for the backoff jitter. */
 };
 
-/* The caller owns it. */
+/* The caller frees the result with session_free. */
 struct session *session_new(const struct session_options *options);
 void session_free(struct session *session);
 
 /* ---- events ---- */
-/* X(NAME, "word"). */
+/* X(NAME, "word"). The fields of struct session_event that each event uses are listed in parentheses. */
 #define SESSION_EVENTS(X) \
-    X(START, "start")                        /* once */ \
-    X(TICK, "tick")                          /* session_wakeup_ms has come */ \
-    X(LINK_OPENED, "opened")                 /* link */ \
-    X(LINK_CLOSED, "closed")                 /* link, code, http_status, reason: also when dialling failed */ \
-    X(FRAME, "frame")                        /* link, frame */ \
-    X(NOISE, "noise")                        /* link: an unreadable message, a sign of life nevertheless */ \
-    X(REGISTERED, "registered")              /* http_status, code_text, reason, incarnation, welcome: answer of POST register; status 0: none */ \
-    X(HEARTBEAT_ANSWERED, "answered")        /* http_status, answer: of POST heartbeat */ \
-    X(PROBED, "probed")                      /* http_status: of GET /readyz at home */ \
-    X(INSTANCE, "instance")                  /* report, needs_confirm: the state of an instance changed */ \
-    X(PULSE, "pulse")                        /* a heartbeat is due at once */ \
-    X(LEAVE, "leave")                        /* others shall take what runs here, with what it remembers */ \
-    X(STOP, "stop")                          /* end in good order: SIGTERM */
+    X(START, "start")                        /* The first event, passed exactly once. */ \
+    X(TICK, "tick")                          /* The time from session_wakeup_ms was reached. */ \
+    X(LINK_OPENED, "opened")                 /* A WebSocket opened (link). */ \
+    X(LINK_CLOSED, "closed")                 /* A WebSocket closed or failed to open (link, code, http_status, reason). */ \
+    X(FRAME, "frame")                        /* A message arrived (link, frame). */ \
+    X(NOISE, "noise")                        /* An unparsable message arrived, which still proves liveness (link). */ \
+    X(REGISTERED, "registered")              /* Registration ended (http_status, error_code, reason, incarnation, welcome). */ \
+    X(HEARTBEAT_ANSWERED, "answered")        /* A REST heartbeat completed (http_status, response). */ \
+    X(PROBED, "probed")                      /* The probe of the home coordinator completed (http_status). */ \
+    X(INSTANCE, "instance")                  /* An instance changed its status (report, needs_confirm). */ \
+    X(PULSE, "pulse")                        /* Send a heartbeat immediately. */ \
+    X(LEAVE, "leave")                        /* Request migration of this worker's pipelines and their state. */ \
+    X(STOP, "stop")                          /* Shut down gracefully. */
 
 enum session_event_kind {
 #define X(name, word) SESSION_##name,
@@ -48,15 +50,15 @@ enum session_event_kind {
 #undef X
 };
 
-struct session_event {                       /* borrowed for the call */
+struct session_event { /* All pointers are borrowed for the duration of session_step. */
     enum session_event_kind kind;
-    uint64_t now_ms;                         /* monotonic */
+    uint64_t now_ms; /* Monotonic time. */
     uint32_t link;
-    unsigned code;                           /* close code */
-    unsigned http_status;
-    const char *reason;                      /* may be NULL */
-    const char *code_text;                   /* `code` of an error body, or NULL */
-    uint64_t incarnation;                    /* of a stale_incarnation body, or 0 */
+    unsigned code; /* WebSocket close code. */
+    unsigned http_status; /* 0 if no response was received. */
+    const char *reason; /* May be NULL. */
+    const char *code_text; /* The `code` field of an error response, or NULL. */
+    uint64_t incarnation; /* The incarnation from a stale_incarnation error, or 0. */
     const struct ws_frame *frame;
     const struct wire_welcome *welcome;
     const struct wire_heartbeat_answer *answer;
@@ -65,27 +67,30 @@ struct session_event {                       /* borrowed for the call */
 };
 
 /* ---- effects ---- */
+/* The actions that the caller must perform, with the fields of struct session_effect in parentheses.
+ * The caller adds the address, labels and counters to Identify and Heartbeat frames.
+ * CLOSE with WS_CLOSE_LOST aborts the socket without a Bye. No event may be passed for a link after CLOSE. */
 #define SESSION_EFFECTS(X) \
-    X(DIAL, "dial")                          /* link, url: open a WebSocket; LINK_OPENED or LINK_CLOSED follows */ \
-    X(SEND, "send")                          /* link, frame; Identify and Heartbeat: complete them with what only you know */ \
-    X(CLOSE, "close")                        /* link, code, text: Bye, close; WS_CLOSE_LOST: shut at once. No event must follow */ \
-    X(PROBE, "probe")                        /* url: GET /readyz; PROBED follows */ \
-    X(REGISTER, "register")                  /* url, frame (an Identify): POST register; REGISTERED follows */ \
-    X(HEARTBEAT, "heartbeat")                /* url, frame (a Heartbeat with running): POST; HEARTBEAT_ANSWERED follows */ \
-    X(RUN, "run")                            /* assignment: start it; INSTANCE follows */ \
-    X(CONFIRM, "confirm")                    /* pipeline_id, epoch, assignment: it still is ours */ \
-    X(DRAIN, "drain")                        /* pipeline_id, epoch: give up its subscriptions, work off its broker session; INSTANCE follows */ \
-    X(END, "end")                            /* pipeline_id, epoch, is_undeployed: stop it; INSTANCE follows */ \
-    X(FORGET_EPOCHS, "forget-epochs")        /* another cluster: epochs of the former one mean nothing */ \
-    X(LINK_UP, "link-up")                    /* a coordinator answers */ \
-    X(LINK_DOWN, "link-down")                /* none answers */ \
-    X(LOG_IDENTIFIED, "log-identified")      /* url */ \
-    X(LOG_REGISTERED, "log-registered")      /* url */ \
-    X(LOG_DISCONNECTED, "log-disconnected")  /* url, text: cause */ \
-    X(LOG_REFUSED, "log-refused")            /* url, text: a coordinator refused us, and why */ \
-    X(LOG_UNREACHABLE, "log-unreachable")    /* text: cause; once an outage */ \
-    X(LOG_SUPERSEDED, "log-superseded")      /* text */ \
-    X(EXIT, "exit")                          /* code: all instances have stopped; the last effect ever */
+    X(DIAL, "dial")                          /* Open a WebSocket, then pass LINK_OPENED or LINK_CLOSED (link, url). */ \
+    X(SEND, "send")                          /* Send a message (link, frame). */ \
+    X(CLOSE, "close")                        /* Send Bye and close the socket (link, code, text). */ \
+    X(PROBE, "probe")                        /* GET /readyz, then pass PROBED (url). */ \
+    X(REGISTER, "register")                  /* POST the Identify frame, then pass REGISTERED (url, frame). */ \
+    X(HEARTBEAT, "heartbeat")                /* POST the Heartbeat frame, then pass HEARTBEAT_ANSWERED (url, frame). */ \
+    X(RUN, "run")                            /* Start an instance, then pass INSTANCE (assignment). */ \
+    X(CONFIRM, "confirm")                    /* Confirm that this worker owns an instance (pipeline_id, epoch, assignment). */ \
+    X(DRAIN, "drain")                        /* Unsubscribe, drain the broker session, then pass INSTANCE (pipeline_id, epoch). */ \
+    X(END, "end")                            /* Stop an instance, then pass INSTANCE (pipeline_id, epoch, is_undeployed). */ \
+    X(FORGET_EPOCHS, "forget-epochs")        /* Discard all epochs, because the cluster id has changed. */ \
+    X(LINK_UP, "link-up")                    /* A coordinator is reachable. */ \
+    X(LINK_DOWN, "link-down")                /* No coordinator is reachable. */ \
+    X(LOG_IDENTIFIED, "log-identified")      /* Log that a WebSocket became active (url). */ \
+    X(LOG_REGISTERED, "log-registered")      /* Log a successful registration (url). */ \
+    X(LOG_DISCONNECTED, "log-disconnected")  /* Log a lost connection and its cause (url, text). */ \
+    X(LOG_REFUSED, "log-refused")            /* Log why a coordinator rejected this worker (url, text). */ \
+    X(LOG_UNREACHABLE, "log-unreachable")    /* Log the cause of an outage, once per outage (text). */ \
+    X(LOG_SUPERSEDED, "log-superseded")      /* Log that this worker was superseded or deleted (text). */ \
+    X(EXIT, "exit")                          /* Exit the process. This is always the last effect (code). */
 
 enum session_effect_kind {
 #define X(name, word) SESSION_EFFECT_##name,
@@ -93,7 +98,7 @@ enum session_effect_kind {
 #undef X
 };
 
-struct session_effect {                      /* everything is borrowed until the next session_step */
+struct session_effect { /* All pointers are valid until the next session_step. */
     enum session_effect_kind kind;
     uint32_t link;
     unsigned code;
@@ -106,7 +111,7 @@ struct session_effect {                      /* everything is borrowed until the
     struct ws_frame frame;
 };
 
-struct session_effects {                     /* owned; zeroed is empty */
+struct session_effects { /* A list of effects, empty when zeroed. Free it with session_effects_free. */
     struct session_effect *items;
     uint32_t count;
     uint32_t capacity;
@@ -114,26 +119,26 @@ struct session_effects {                     /* owned; zeroed is empty */
 const char *session_effect_name(enum session_effect_kind kind);
 void session_effects_free(struct session_effects *effects);
 
-/* Empties *out, then adds what is to be done, in this order. */
+/* Processes one event. Replaces the content of *out with the resulting effects, which must be performed in order. */
 void session_step(struct session *session, const struct session_event *event, struct session_effects *out);
-/* When the next TICK is due; UINT64_MAX: never. */
+/* Returns the time of the next TICK, or UINT64_MAX if none is needed. */
 uint64_t session_wakeup_ms(const struct session *session);
 
-/* ---- looking ---- */
+/* ---- status ---- */
 enum session_transport { SESSION_TRANSPORT_NONE, SESSION_TRANSPORT_WS, SESSION_TRANSPORT_REST };
 
-struct session_view {                        /* borrowed until the next session_step */
+struct session_view { /* Valid until the next session_step. */
     enum session_transport transport;
-    const char *coordinator;                 /* URL, or NULL */
-    bool has_desired;                        /* the full set was received once */
+    const char *coordinator; /* URL of the current coordinator, or NULL. */
+    bool has_desired; /* A complete set of assignments has been received at least once. */
     bool is_stopping;
     uint64_t desired_index;
     uint64_t incarnation;
-    uint64_t switches;                       /* to another coordinator than before */
-    uint64_t stale_orders;                   /* that came behind newer ones */
-    uint64_t early_orders;                   /* that came before the acknowledgement of their connection */
-    uint64_t fenced;                         /* instances that lost their session to another owner */
-    uint32_t instances[RUN_STATES_COUNT];   /* by state; what has stopped is no assignment any more */
-    uint32_t remembering;                    /* of these, whose operators remember something */
+    uint64_t switches; /* Number of switches to a different coordinator. */
+    uint64_t stale_orders; /* Commands ignored because a newer one had already arrived. */
+    uint64_t early_orders; /* Commands that arrived before their connection was acknowledged. */
+    uint64_t fenced; /* Instances whose broker session was taken over. */
+    uint32_t instances[RUN_STATES_COUNT]; /* Number of instances per state, excluding stopped and drained instances. */
+    uint32_t remembering; /* Number of active instances that have operator state. */
 };
 struct session_view session_look(const struct session *session);

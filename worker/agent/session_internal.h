@@ -1,4 +1,4 @@
-/* The parts of the session: links (dial, identify, ping, home), rest (fallback), work (instances, epochs, reports). */
+/* State and functions shared by the source files of the session. */
 #pragma once
 
 #include "common/base/map.h"
@@ -9,25 +9,31 @@
 #define BACKOFF_LAST_MS 1000u
 #define IDENTIFY_ACK_TIMEOUT_MS 1500u
 #define HOME_PROBE_MS 5000u
-#define REST_RETRY_FIRST_MS 1000u            /* then doubling: what refused the upgrade may just have been starting */
+/* First delay before retrying WebSocket while on REST. It starts short because the coordinator may only have been
+ * starting up, and then doubles. */
+#define REST_RETRY_FIRST_MS 1000u
 #define REST_RETRY_LAST_MS 4000u
-#define REST_AFTER_ROUNDS 5u                 /* failed rounds after which REST is tried even if no coordinator has answered by HTTP */
-#define STOPPED_REPORTED_MS 60000u           /* a stopped instance is told to each new coordinator this long */
+/* After this many failed connection rounds, REST is tried even if no coordinator sent an HTTP response. */
+#define REST_AFTER_ROUNDS 5u
+#define STOPPED_REPORTED_MS 60000u /* For this long, a stopped instance is reported again on every new connection. */
 #define STOP_DEADLINE_MS 3000u
-#define ASK_FIRST_MS 100u                    /* a taken over session means a newer owner: its Revoke comes by itself, let it come first */
-#define INSTANCES_ROOM_MIN 1000u             /* so many are remembered in any case, with their epochs */
-#define REPORT_BYTES 512u                    /* one without its error */
+/* Delay before requesting confirmation of ownership. If another worker took over the broker session, a Revoke is
+ * already on its way and should arrive first. */
+#define ASK_FIRST_MS 100u
+/* Stopped instances and their epochs are not pruned until the table reaches this size. */
+#define INSTANCES_ROOM_MIN 1000u
+#define REPORT_BYTES 512u /* Size estimate for one report, excluding its error message. */
 #define NEVER UINT64_MAX
 
-/* ACKNOWLEDGED: only on the way home, until Desired says that the replicated state names this connection. Closing the old one earlier
- * would look like the loss of this worker. */
+/* A link that returns to the home coordinator stays in LINK_ACKNOWLEDGED until a Desired message shows that the
+ * replicated state refers to the new connection. Closing the old link earlier would be treated as a worker failure. */
 enum link_state { LINK_NONE, LINK_DIALING, LINK_IDENTIFYING, LINK_ACKNOWLEDGED, LINK_ACTIVE };
 
 struct link {
     enum link_state state;
     uint32_t id;
     char *url;
-    uint64_t since_ms;                       /* of this state */
+    uint64_t since_ms; /* When the link entered its current state. */
     uint64_t heard_ms;
     uint64_t sent_ms;
 };
@@ -38,28 +44,29 @@ struct rest {
     enum rest_state state;
     char *url;
     uint64_t heartbeat_at_ms;
-    bool is_waiting;                         /* for the answer of a heartbeat */
-    bool is_dirty;                           /* something to report since */
-    uint64_t retry_ms;                       /* until WebSocket is tried again */
+    bool is_waiting; /* A heartbeat request is in flight. */
+    bool is_dirty; /* There are changes that no heartbeat has reported yet. */
+    uint64_t retry_ms; /* Delay before the next WebSocket attempt. */
 };
 
 struct instance {
     char *pipeline_id;
-    uint64_t epoch_seen;                     /* the highest; lower ones are ignored */
-    uint64_t index_seen;                     /* of the newest order about it */
-    uint64_t epoch;                          /* of what was started here; 0: nothing yet */
+    uint64_t epoch_seen; /* Highest epoch received. Assignments with a lower epoch are ignored. */
+    uint64_t index_seen; /* Raft index of the latest command for this pipeline. */
+    uint64_t epoch; /* Epoch that was last started on this worker, or 0. */
     enum run_state state;
     char *error;
-    char *connector;                         /* that error is about; NULL: none */
-    uint64_t seq;                            /* of its last change */
-    uint64_t sessions_lost;                  /* by brokers, of `epoch` */
-    bool can_remember, has_state;            /* as in run_report */
+    char *connector; /* The connector that `error` refers to, or NULL. */
+    uint64_t seq; /* Sequence number of the latest change. */
+    uint64_t sessions_lost; /* Broker sessions lost during this epoch. */
+    bool can_remember, has_state; /* See struct run_report. */
     char *state_lost;
     bool is_former_running;
     uint64_t standby, standby_lost;
     uint64_t stopped_ms;
-    uint64_t mark;                           /* session->mark of the last Desired that had it */
-    uint64_t undeployed_mark;                /* session->mark of the last Desired that said nobody runs it any more */
+    uint64_t mark; /* Value of session->mark for the latest Desired set that included this instance. */
+    /* Value of session->mark for the latest Desired set that listed this instance as undeployed. */
+    uint64_t undeployed_mark;
     bool needs_confirm;
 };
 
@@ -70,50 +77,52 @@ struct session {
     uint32_t ping_misses;
     struct rng rng;
     uint64_t now_ms;
-    struct session_effects *out;             /* of the step that runs */
+    struct session_effects *out; /* Receives the effects of the current step. */
 
-    char **urls;                             /* configured ones first, then learnt ones */
+    char **urls; /* Configured coordinator URLs, followed by discovered ones. */
     uint32_t urls_count;
     uint32_t urls_configured;
     struct link current;
-    struct link homing;                      /* on its way home while current still serves */
+    struct link homing; /* A new link to the home coordinator, set up while `current` is still in use. */
     uint32_t links_made;
     uint32_t url_next;
-    uint32_t round_left;                     /* URLs not tried yet in this round */
-    uint32_t rounds_failed;                  /* in a row */
-    bool has_upgrade_refused;                /* in this round: a coordinator answered HTTP instead of upgrading */
-    bool is_leader_missing;                  /* in this round: one said that it knows none */
-    uint64_t dial_at_ms;                     /* NEVER: not waiting */
+    uint32_t round_left; /* Number of URLs not yet tried in this round. */
+    uint32_t rounds_failed; /* Consecutive failed rounds. */
+    bool has_upgrade_refused; /* In this round, a coordinator responded but refused the WebSocket upgrade. */
+    bool is_leader_missing; /* In this round, a coordinator reported that it has no leader. */
+    uint64_t dial_at_ms; /* Start of the next connection round, or NEVER. */
     uint64_t backoff_ms;
     uint64_t probe_at_ms;
     bool is_probing;
     uint64_t heartbeat_interval_ms;
     uint64_t heartbeat_at_ms;
     bool is_link_up;
-    bool has_identified;                     /* once in this process */
-    bool is_known;                           /* the replicated state knows this incarnation: Desired came, or REST said 201 */
-    char *last_url;                          /* of the coordinator before, to count switches */
-    char *refusal;                           /* why coordinators refuse us, as was said last; NULL: they do not */
+    bool has_identified; /* A coordinator has accepted this process at least once. */
+    /* This incarnation is in the replicated state, as shown by a Desired message or a successful REST registration. */
+    bool is_known;
+    char *last_url; /* The most recently used coordinator. Needed to count switches. */
+    char *refusal; /* The last logged reason for a rejection. NULL once a coordinator accepts the worker. */
     uint64_t switches;
     struct rest rest;
 
     char *cluster_id;
-    uint64_t desired_index;                  /* newest order acted upon */
-    uint64_t full_index;                     /* of the last full set */
-    uint64_t stale_orders;                   /* that came too late */
-    uint64_t early_orders;                   /* that came before the acknowledgement of their connection */
+    uint64_t desired_index; /* Raft index of the latest applied command. */
+    uint64_t full_index; /* Raft index of the latest complete Desired set. */
+    uint64_t stale_orders; /* Commands ignored because a newer one had already arrived. */
+    uint64_t early_orders; /* Commands that arrived before their connection was acknowledged. */
     bool has_desired;
     uint64_t mark;
-    uint64_t mark_index;                     /* of the Desired that is being received in parts */
+    uint64_t mark_index; /* Raft index of the multi-part Desired set being received. */
     bool is_receiving;
     struct map instances;
-    size_t instances_room;                   /* when there are so many, what stopped long ago is forgotten */
+    size_t instances_room; /* Table size at which long-stopped instances are pruned. */
     uint32_t waiting_confirms;
-    uint64_t ask_at_ms;                      /* NEVER: nothing to ask */
+    uint64_t ask_at_ms; /* When to request confirmation of ownership, or NEVER. */
     uint64_t fenced;
-    uint64_t seq;                            /* changes of instances so far */
-    struct run_report *reports;             /* scratch for `running` */
-    uint32_t running_at;                     /* where the next `running` begins: 0, but for a worker whose instances do not fit into one */
+    uint64_t seq; /* Incremented on every change of an instance. */
+    struct run_report *reports; /* Buffer for the result of session_work_running. */
+    /* Start index for the next session_work_running call. Nonzero only if the reports need several messages. */
+    uint32_t running_at;
 
     bool is_stopping;
     int exit_code;
@@ -124,7 +133,7 @@ struct session {
 /* session.c */
 struct session_effect *session_emit(struct session *s, enum session_effect_kind kind);
 void session_send(struct session *s, struct link *link, const struct ws_frame *frame);
-void session_end(struct session *s, int exit_code);          /* stops all instances, then exits */
+void session_end(struct session *s, int exit_code); /* Stops all instances and then emits the EXIT effect. */
 /* session_links.c */
 void session_links_start(struct session *s);
 void session_links_tick(struct session *s);
@@ -158,7 +167,8 @@ void session_work_cluster(struct session *s, const char *cluster_id);
 void session_work_tick(struct session *s);
 void session_work_stop_all(struct session *s);
 bool session_work_is_idle(const struct session *s);
-/* Instances to tell a coordinator; with_all: stopped ones too. As many as one message holds, the next call goes on behind them: what an
- * Identify does not name follows as Reports. Borrowed until the next call. */
+/* Returns as many instance reports as fit into one message. The next call continues with the remainder. Instances that
+ * do not fit into an Identify message are sent later as Report messages. include_stopped adds recently stopped
+ * instances. The result is valid until the next call. */
 const struct run_report *session_work_running(struct session *s, bool with_all, uint32_t *count);
 void session_work_free(struct session *s);

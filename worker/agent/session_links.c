@@ -1,5 +1,6 @@
-/* Dialling and keeping one connection to a coordinator. A round tries every known URL once, home first; between rounds it waits
- * 0.2 s doubling to 1 s, so that a worker always appears inside the coordinators' reconnect grace. */
+/* Establishes and maintains the connection to a coordinator. A round tries every known URL once, normally starting with
+ * the home coordinator. The backoff between rounds doubles from 0.2 s to 1 s, so that a worker reconnects within the
+ * coordinators' grace period. */
 #include "worker/agent/session_internal.h"
 
 #include "common/base/mem.h"
@@ -52,7 +53,7 @@ void session_links_set_up(struct session *s, bool is_up)
     s->is_link_up = is_up;
 }
 
-/* ---- rounds ---- */
+/* ---- connection rounds ---- */
 static void begin_round(struct session *s, uint32_t first)
 {
     s->url_next = first % s->urls_count;
@@ -61,7 +62,7 @@ static void begin_round(struct session *s, uint32_t first)
     s->dial_at_ms = NEVER;
 }
 
-/* Uniform between half the back-off and all of it. */
+/* Returns a uniformly random delay between backoff_ms / 2 and backoff_ms. */
 static uint64_t jittered(struct session *s, uint64_t backoff_ms)
 {
     return backoff_ms / 2 + rng_below(&s->rng, backoff_ms / 2 + 1);
@@ -75,9 +76,9 @@ static void end_round(struct session *s)
         return;
     }
     if (s->rounds_failed == 1)
-        session_emit(s, SESSION_EFFECT_LOG_UNREACHABLE)->text = s->has_upgrade_refused ? "no WebSocket is accepted"
-                                                                : s->is_leader_missing ? "no coordinator that answers has a leader"
-                                                                                       : "no coordinator answers";
+        session_emit(s, SESSION_EFFECT_LOG_UNREACHABLE)->text = s->has_upgrade_refused ? "no coordinator accepts a WebSocket connection"
+                                                                : s->is_leader_missing ? "no reachable coordinator has a leader"
+                                                                                       : "no coordinator responds";
     session_links_set_up(s, false);
     s->dial_at_ms = s->now_ms + jittered(s, s->backoff_ms);
     s->backoff_ms = s->backoff_ms * 2 < BACKOFF_LAST_MS ? s->backoff_ms * 2 : BACKOFF_LAST_MS;
@@ -104,7 +105,7 @@ void session_links_start(struct session *s)
     dial_next(s);
 }
 
-/* REST broke off: look for a WebSocket again, home first. */
+/* Starts a new connection round after the REST fallback has failed. */
 void session_links_redial(struct session *s)
 {
     if (s->current.state != LINK_NONE) return;
@@ -139,7 +140,7 @@ static bool is_url_known(const struct session *s, uint32_t count, const char *ur
     return false;
 }
 
-/* What was learnt before is replaced: members come and go. What the user configured stays. */
+/* Replaces the discovered coordinator URLs with the current Raft members. Configured URLs are always kept. */
 static void learn_urls(struct session *s, const struct wire_welcome *welcome)
 {
     OWNED(text_builder) ignored = { 0 };
@@ -153,7 +154,7 @@ static void learn_urls(struct session *s, const struct wire_welcome *welcome)
         if (is_url_known(s, s->urls_count, url, length) || !ws_url_of(url, &ignored)) continue;
         s->urls[s->urls_count++] = mem_strndup(url, length);
     }
-    s->url_next %= s->urls_count;            /* a round may be under way */
+    s->url_next %= s->urls_count; /* The list may have shrunk during a round. */
     if (s->round_left > s->urls_count) s->round_left = s->urls_count;
 }
 
@@ -163,10 +164,11 @@ void session_links_count_switch(struct session *s, const char *url)
     mem_replace(&s->last_url, url);
 }
 
-/* What both transports do when a coordinator has taken us. */
+/* Handles acceptance by a coordinator, over either WebSocket or REST. */
 void session_links_welcome(struct session *s, const struct wire_welcome *welcome)
 {
-    /* Heartbeats carry the counters, which readers expect to be at most 2 s old: one from here, one from coordinator to coordinator. */
+    /* Heartbeats carry counters that must be at most 2 s old. That allows 1 s for the heartbeat and 1 s for the
+     * exchange between coordinators. */
     s->heartbeat_interval_ms = welcome->heartbeat_interval_ms < COUNTERS_EVERY_MS ? welcome->heartbeat_interval_ms : COUNTERS_EVERY_MS;
     learn_urls(s, welcome);
     session_work_cluster(s, welcome->cluster_id);
@@ -176,7 +178,7 @@ void session_links_welcome(struct session *s, const struct wire_welcome *welcome
     s->backoff_ms = BACKOFF_FIRST_MS;
 }
 
-/* From now on the current link is the one that counts. */
+/* Starts using the current link for commands, reports and heartbeats. */
 static void serve(struct session *s)
 {
     link_set(s, &s->current, LINK_ACTIVE);
@@ -200,7 +202,7 @@ static void take_homing(struct session *s)
 
 static void move_home(struct session *s)
 {
-    link_close(s, &s->current, WS_CLOSE_GOING_AWAY, "moved home");
+    link_close(s, &s->current, WS_CLOSE_GOING_AWAY, "switched to the home coordinator");
     take_homing(s);
 }
 
@@ -213,7 +215,7 @@ static void acknowledged(struct session *s, struct link *link, const struct wire
     if (link == &s->current) serve(s);
 }
 
-/* ---- losing a connection ---- */
+/* ---- connection failures ---- */
 static uint32_t index_behind(const struct session *s, const char *url)
 {
     for (uint32_t i = 0; i < s->urls_count; i++)
@@ -228,7 +230,7 @@ static void log_text(struct session *s, enum session_effect_kind kind, const cha
     effect->text = text;
 }
 
-/* An identified connection is gone: another coordinator at once. */
+/* Handles the loss of the active link by immediately trying the next coordinator. */
 static void lost(struct session *s, const char *cause)
 {
     uint32_t next = index_behind(s, s->current.url);
@@ -243,10 +245,11 @@ static void lost(struct session *s, const char *cause)
     dial_next(s);
 }
 
-/* Once, as it is tried again each second. */
+/* Logs a rejection only when its cause changes, because the worker retries every second. */
 void session_links_log_refused(struct session *s, const char *url, const char *cause)
 {
-    uint32_t behind = index_behind(s, url);                /* link urls end sooner than effects */
+    /* Use the copy in s->urls, because the link's URL may be freed before the effect is performed. */
+    uint32_t behind = index_behind(s, url);
     if (s->refusal != NULL && strcmp(s->refusal, cause) == 0) return;
     mem_replace(&s->refusal, cause);
     log_text(s, SESSION_EFFECT_LOG_REFUSED, behind == 0 ? NULL : s->urls[behind - 1], s->refusal);
@@ -270,7 +273,7 @@ static void deleted(struct session *s)
     session_end(s, SESSION_EXIT_SUPERSEDED);
 }
 
-/* A connection that never got as far as its acknowledgement, or the one on its way home. */
+/* Handles the failure of a link that never became active. */
 static void failed(struct session *s, struct link *link)
 {
     bool is_current = link == &s->current;
@@ -291,12 +294,13 @@ void session_links_closed(struct session *s, const struct session_event *event)
     }
 }
 
-/* Once the cluster knew this process, a higher incarnation can only be a newer process: the id is lost to it. Before that it may as
- * well be a predecessor whose clock was ahead, and we are the newer one. */
+/* Handles a report that the cluster has a higher incarnation for this worker id. If this process was already
+ * registered, a newer process has replaced it, so it exits. Otherwise the higher value may come from an earlier process
+ * whose clock was ahead, so this process raises its own incarnation. */
 void session_links_stale(struct session *s, uint64_t incarnation, const char *url)
 {
     if (s->is_known) {
-        log_text(s, SESSION_EFFECT_LOG_SUPERSEDED, url, "another process runs with this worker id");
+        log_text(s, SESSION_EFFECT_LOG_SUPERSEDED, url, "another process is running with this worker id");
         session_end(s, SESSION_EXIT_SUPERSEDED);
         return;
     }
@@ -321,7 +325,7 @@ static void on_error(struct session *s, struct link *link, const struct ws_error
     }
 }
 
-/* The close that follows may not arrive, so this already is it. */
+/* Treat Bye as the end of the connection, because the Close frame may never arrive. */
 static void on_bye(struct session *s, struct link *link, const struct ws_bye *bye)
 {
     struct session_event closed = { .kind = SESSION_LINK_CLOSED, .link = link->id, .code = bye->code, .reason = bye->message };
@@ -348,7 +352,7 @@ static void on_frame(struct session *s, struct link *link, const struct ws_frame
     switch (frame->kind) {
     case WS_FRAME_IDENTIFY_ACK:
         if (link->state == LINK_IDENTIFYING && !s->is_stopping) acknowledged(s, link, &frame->identify_ack);
-        else if (is_serving) learn_urls(s, &frame->identify_ack);            /* members have come or gone */
+        else if (is_serving) learn_urls(s, &frame->identify_ack); /* The Raft membership has changed. */
         return;
     case WS_FRAME_PING: session_send(s, link, &(struct ws_frame){ .kind = WS_FRAME_PONG }); return;
     case WS_FRAME_BYE: on_bye(s, link, &frame->bye); return;
@@ -381,7 +385,7 @@ void session_links_frame(struct session *s, const struct session_event *event)
     if (event->kind == SESSION_FRAME) on_frame(s, link, event->frame);
 }
 
-/* ---- time ---- */
+/* ---- timeouts ---- */
 static uint64_t silence_ends_ms(const struct session *s, const struct link *link)
 {
     return link->heard_ms + (uint64_t)s->ping_interval_ms * s->ping_misses;
@@ -410,7 +414,8 @@ uint64_t session_links_wakeup_ms(const struct session *s)
     return first;
 }
 
-/* It may only stand still: when it goes on it shall know that we went elsewhere, and not take us for dead. */
+/* Closes with WS_CLOSE_MOVED because the coordinator may only be stalled. When it resumes, this code stops it from
+ * treating the worker as dead. */
 static void give_up(struct session *s, const struct link *link)
 {
     struct session_effect *effect = session_emit(s, SESSION_EFFECT_CLOSE);

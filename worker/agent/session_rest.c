@@ -1,5 +1,6 @@
-/* The fallback when no coordinator lets us upgrade: POST register, then POST heartbeat, which also stands for reports and whose
- * answer brings the desired set. Every failure goes back to looking for a WebSocket. */
+/* The REST fallback, used when no coordinator accepts a WebSocket. The worker registers and then posts heartbeats.
+ * Heartbeats carry the status reports, and their responses carry the assignments. After a failure, the session tries
+ * WebSocket again. */
 #include "worker/agent/session_internal.h"
 
 #include "common/base/mem.h"
@@ -12,7 +13,7 @@ static void post_register(struct session *s)
     s->rest.state = REST_REGISTERING;
 }
 
-/* Each time another coordinator, in the order of the list. */
+/* Registers over REST. Each attempt uses the next coordinator in the list. */
 void session_rest_begin(struct session *s)
 {
     uint32_t at = s->rounds_failed == 0 ? 0 : (s->rounds_failed - 1) % s->urls_count;
@@ -26,7 +27,7 @@ void session_rest_end(struct session *s)
     s->rest.is_waiting = s->rest.is_dirty = false;
 }
 
-/* When to look for a WebSocket again. */
+/* Schedules the next WebSocket attempt, with exponential backoff. */
 void session_rest_plan_dial(struct session *s)
 {
     s->dial_at_ms = s->now_ms + s->rest.retry_ms;

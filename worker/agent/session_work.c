@@ -1,6 +1,8 @@
-/* What this worker is to run. Level-triggered: Desired, Assign and Revoke may be lost, repeated or late; per pipeline the highest
- * epoch seen counts, an order with an older index than the last one about that pipeline, or than the last full set, is ignored, and
- * what is not in Desired stops. So orders may also overtake each other: what came early is not undone by what comes late. */
+/* Tracks the pipelines assigned to this worker. Desired, Assign and Revoke commands may be lost, duplicated or
+ * reordered, so these rules apply:
+ * - The highest epoch of each pipeline wins.
+ * - A command is ignored if its index is older than the pipeline's last command or the last complete Desired set.
+ * - An instance that is missing from a complete Desired set is stopped. */
 #include "worker/agent/session_internal.h"
 
 #include "common/base/limits.h"
@@ -11,7 +13,7 @@ static bool is_live(const struct instance *instance)
     return instance->epoch > 0 && instance->state != RUN_STOPPED && instance->state != RUN_DRAINED;
 }
 
-/* ---- the table ---- */
+/* ---- instance table ---- */
 static void instance_free(struct instance *instance)
 {
     if (instance == NULL) return;
@@ -22,7 +24,8 @@ static void instance_free(struct instance *instance)
     free(instance);
 }
 
-/* Pipelines come and go for as long as a worker lives. Looked through each time that the table has doubled. */
+/* Removes long-stopped instances so that the table does not grow without bound. Runs each time the table has doubled in
+ * size. */
 static void forget_stopped(struct session *s)
 {
     MAP_EACH(entry, &s->instances) {
@@ -107,10 +110,11 @@ void session_work_report_all(struct session *s)
         struct run_report report = report_of(entry->value);
         if (is_told(s, entry->value, true)) send_report(s, &report);
     }
-    if (s->waiting_confirms > 0) s->ask_at_ms = s->now_ms + s->ping_interval_ms;     /* the Desired that follows may say it already */
+    /* Delay the request, because the Desired message on a new connection may already confirm ownership. */
+    if (s->waiting_confirms > 0) s->ask_at_ms = s->now_ms + s->ping_interval_ms;
 }
 
-/* ---- confirmation: after its broker connection ended an instance waits until a coordinator says that it still is ours ---- */
+/* After losing its broker connection, an instance waits until a coordinator confirms that this worker still owns it. */
 static void set_needs_confirm(struct session *s, struct instance *instance, bool needs_confirm)
 {
     if (instance->needs_confirm == needs_confirm) return;
@@ -121,7 +125,8 @@ static void set_needs_confirm(struct session *s, struct instance *instance, bool
     else if (s->ask_at_ms == NEVER) s->ask_at_ms = s->now_ms + ASK_FIRST_MS;
 }
 
-/* A heartbeat that claims to know nothing is answered with Desired. One question serves all that wait. */
+/* Sends a heartbeat with desired_index 0, which makes the coordinator resend the Desired set. One request covers all
+ * waiting instances. */
 static void ask(struct session *s)
 {
     if (s->now_ms < s->ask_at_ms) return;
@@ -137,7 +142,7 @@ void session_work_tick(struct session *s)
     if (!s->is_stopping) ask(s);
 }
 
-/* ---- orders ---- */
+/* ---- commands ---- */
 static void run(struct session *s, struct instance *instance, const struct run_assignment *assignment)
 {
     instance->epoch_seen = instance->epoch = assignment->epoch;
@@ -169,7 +174,7 @@ static void drain(struct session *s, const struct instance *instance)
     effect->epoch = instance->epoch;
 }
 
-/* False: a newer one about this pipeline is known. */
+/* Records the index of a command. Returns false if a newer command for this pipeline has already arrived. */
 static bool is_newest_order(struct session *s, struct instance *instance, uint64_t index)
 {
     if (index < s->full_index || index < instance->index_seen) {
@@ -200,11 +205,11 @@ static void take(struct session *s, const struct run_assignment *assignment, uin
         bool is_drained = instance->state == RUN_DRAINED && instance->epoch == assignment->epoch;
         struct run_report report = { .pipeline_id = instance->pipeline_id, .epoch = assignment->epoch,
                                       .state = is_drained ? RUN_DRAINED : RUN_STOPPED, .seq = ++s->seq };
-        send_report(s, &report);             /* this epoch is over here; only a new one may run again */
+        send_report(s, &report); /* This epoch has already stopped here. Restarting requires a higher epoch. */
     }
 }
 
-static void end(struct session *s, struct instance *instance, bool is_undeployed)
+static void stop_instance(struct session *s, struct instance *instance, bool is_undeployed)
 {
     set_needs_confirm(s, instance, false);
     struct session_effect *effect = session_emit(s, SESSION_EFFECT_END);
@@ -213,17 +218,18 @@ static void end(struct session *s, struct instance *instance, bool is_undeployed
     effect->is_undeployed = is_undeployed;
 }
 
-/* What a newer order brought stays. */
+/* Stops the instances that are missing from the Desired set, unless a newer command assigned them. */
 static void end_unmarked(struct session *s, uint64_t index)
 {
     MAP_EACH(entry, &s->instances) {
         struct instance *instance = entry->value;
         if (instance->mark != s->mark && is_live(instance) && instance->index_seen <= index)
-            end(s, instance, instance->undeployed_mark == s->mark);
+            stop_instance(s, instance, instance->undeployed_mark == s->mark);
     }
 }
 
-/* Only of the cluster that assigned it: in another one nobody knows of it, and in its own it may go on elsewhere. */
+/* Accepts an undeploy only from the cluster that assigned the instance. A different cluster has no record of the
+ * pipeline, which may still run elsewhere in its original cluster. */
 static void mark_undeployed(struct session *s, const struct wire_desired *desired)
 {
     for (uint32_t i = 0; i < desired->undeployed_count; i++) {
@@ -232,7 +238,8 @@ static void mark_undeployed(struct session *s, const struct wire_desired *desire
     }
 }
 
-/* A set too large for one message comes in parts. What is in a part may start at once; only the whole says what must stop. */
+/* A large Desired set arrives in several parts. Assignments start as soon as their part arrives. Instances are stopped
+ * only after the last part. */
 void session_work_desired(struct session *s, const struct wire_desired *desired)
 {
     if (desired->index < s->full_index) {
@@ -265,7 +272,7 @@ void session_work_revoke(struct session *s, const struct ws_revoke *revoke)
     if (revoke->epoch < instance->epoch) return;
     if (revoke->epoch > instance->epoch_seen) instance->epoch_seen = revoke->epoch;
     if (is_live(instance)) {
-        end(s, instance, revoke->is_undeployed);
+        stop_instance(s, instance, revoke->is_undeployed);
         return;
     }
     struct run_report report = { .pipeline_id = instance->pipeline_id, .epoch = revoke->epoch, .state = RUN_STOPPED,
@@ -273,7 +280,7 @@ void session_work_revoke(struct session *s, const struct ws_revoke *revoke)
     send_report(s, &report);
 }
 
-/* ---- what became of it ---- */
+/* ---- instance status changes ---- */
 void session_work_instance(struct session *s, const struct run_report *report, bool needs_confirm)
 {
     struct instance *instance = map_get_cstr(&s->instances, report->pipeline_id);
@@ -296,7 +303,7 @@ void session_work_instance(struct session *s, const struct run_report *report, b
     send_report(s, &sent);
 }
 
-/* ---- clusters ---- */
+/* ---- change of cluster id ---- */
 void session_work_cluster(struct session *s, const char *cluster_id)
 {
     if (*cluster_id == '\0') return;
@@ -312,11 +319,11 @@ void session_work_cluster(struct session *s, const char *cluster_id)
     session_emit(s, SESSION_EFFECT_FORGET_EPOCHS);
 }
 
-/* ---- the end ---- */
+/* ---- shutdown ---- */
 void session_work_stop_all(struct session *s)
 {
     MAP_EACH(entry, &s->instances) {
-        if (is_live(entry->value)) end(s, entry->value, false);
+        if (is_live(entry->value)) stop_instance(s, entry->value, false);
     }
 }
 

@@ -1,4 +1,5 @@
-/* What happens to every request before and after its handler: route, rate limit, key, body; headers, counters, errors. */
+/* Request processing shared by all handlers: routing, rate limiting, authentication, body parsing, response headers,
+ * metrics and errors. */
 #include "worker/api/api.h"
 
 #include <inttypes.h>
@@ -27,7 +28,7 @@ static const struct route handlers[] = {
 #undef X
 };
 
-/* ---- answering ----------------------------------------------------------------------------------------------------------- */
+/* ---- responses ---- */
 void call_count(const struct call *call, unsigned status)
 {
     const char *route = call->route == NULL ? "none" : call->route->pattern;
@@ -94,10 +95,10 @@ bool call_pipeline(struct call *call, struct host_view *out)
     return false;
 }
 
-/* ---- what a pipeline answers later ---------------------------------------------------------------------------------------- */
+/* ---- asynchronous pipeline operations ---- */
 static void on_wait_timeout(void *arg)
 {
-    call_fail(arg, 503, "overloaded", "the pipeline did not answer in time; it may have done it nevertheless");
+    call_fail(arg, 503, "overloaded", "the pipeline did not respond in time; the operation may still have been applied");
 }
 void call_wait(struct call *call, const struct host_view *pipeline, int rc)
 {
@@ -120,8 +121,8 @@ bool call_is_back(struct call *call)
     return false;
 }
 
-/* ---- before the handler -------------------------------------------------------------------------------------------------- */
-/* false: answered. */
+/* ---- validation and dispatch ---- */
+/* Checks the API key. On failure, responds with 401 and returns false. */
 static bool call_check_key(struct call *call)
 {
     struct worker_api *api = call->api;
@@ -184,7 +185,7 @@ static void call_dispatch(struct call *call, const struct api_match *match)
     }
     if (!call_check_key(call) || !call_check_query(call)) return;
     if ((handler->flags & ROUTE_STANDALONE) != 0 && !api->is_standalone) {
-        call_fail(call, 409, "managed", "this worker is run by a coordinator: deploy there");
+        call_fail(call, 409, "managed", "this worker is managed by a coordinator; send the request to the coordinator instead");
         return;
     }
     if (call_read_body(call, handler->flags)) handler->handle(call);
@@ -243,7 +244,7 @@ static size_t body_bytes_max(void *self, enum http_method method, struct text pa
     if (api_route_find(routes, ARRAY_COUNT(routes), method, path, &match) != API_FOUND) return LIMIT_BODY_BYTES_MAX;
     return (handlers[match.route - routes].flags & ROUTE_BATCH) != 0 ? LIMIT_BODY_BATCH_BYTES_MAX : LIMIT_BODY_BYTES_MAX;
 }
-/* A refusal of the server itself names the worker as every other answer does. */
+/* Adds the common headers to error responses that the HTTP server generates itself. */
 static void on_refuse(void *self, struct http_request *request, struct text_builder *extra_headers)
 {
     struct worker_api *api = self;
@@ -253,7 +254,7 @@ static void on_refuse(void *self, struct http_request *request, struct text_buil
     api_append_cors(extra_headers, site_policy_cors_origin(&api->sites, request));
 }
 
-/* ---- life ---------------------------------------------------------------------------------------------------------------- */
+/* ---- lifecycle ---- */
 static void on_lag_tick(void *arg)
 {
     struct worker_api *api = arg;

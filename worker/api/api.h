@@ -1,4 +1,5 @@
-/* The worker's HTTP API (api, sections 4 and 6): routes, keys, limits and answers in front of a worker_backend. */
+/* The worker's HTTP API. It handles routing, authentication and limits, and serves requests from a worker_backend. All
+ * functions run on the control loop. */
 #pragma once
 
 #include <stdbool.h>
@@ -12,20 +13,22 @@
 
 struct worker_api;
 struct worker_api_options {
-    const char *worker_id;               /* copied */
-    const char *api_key;                 /* copied; NULL or "": open */
+    const char *worker_id; /* Copied. */
+    const char *api_key; /* Copied. NULL or "" disables authentication. */
     struct site_policy sites;            /* has_keys is derived from api_key */
-    bool is_standalone;                  /* no coordinator: pipelines are managed here */
-    uint64_t rate_limit;                 /* injections per second and client address; 0: off */
-    struct metrics *metrics;             /* borrowed until worker_api_free */
+    bool is_standalone; /* The worker has no coordinator, so pipelines are managed through this API. */
+    uint64_t rate_limit; /* Injection requests per second for each client address. 0 disables the limit. */
+    struct metrics *metrics; /* Borrowed until worker_api_free. */
     const struct worker_backend *backend;
 };
 
 /* The caller owns *out. */
 MUST_CHECK int worker_api_open(struct worker_api **out, struct net_loop *loop, const struct worker_api_options *options);
-/* For http_server_open; one handler serves any number of listeners. Borrowed until worker_api_free. */
+/* Returns the handler to pass to http_server_open. Several servers may share it. Valid until worker_api_free. */
 const struct http_handler *worker_api_handler(struct worker_api *api);
-void worker_api_set_server(struct worker_api *api, const struct http_server *server);      /* for its metrics */
-void worker_api_on_state(struct worker_api *api, const char *pipeline_id);                 /* the state of a pipeline changed */
-void worker_api_on_stopping(struct worker_api *api);                                       /* /readyz says so from now on */
-void worker_api_free(struct worker_api *api);                                              /* its servers are closed; NULL is ignored */
+/* Selects the server whose connection and certificate metrics are exported. */
+void worker_api_set_server(struct worker_api *api, const struct http_server *server);
+/* Notifies waiting requests that the status of a pipeline has changed. */
+void worker_api_on_state(struct worker_api *api, const char *pipeline_id);
+void worker_api_on_stopping(struct worker_api *api); /* Makes /readyz fail because the worker is shutting down. */
+void worker_api_free(struct worker_api *api); /* Frees the API. Its servers must already be closed. Accepts NULL. */

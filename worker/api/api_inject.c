@@ -1,4 +1,4 @@
-/* Events from outside: one, many; and the live outputs of a pipeline as server-sent events. */
+/* Handlers for event injection, live outputs (server-sent events) and traces. */
 #include <inttypes.h>
 
 #include "common/base/mem.h"
@@ -9,8 +9,8 @@
 #define STREAM_UNSENT_BYTES_MAX (1u << 20)
 #define STREAM_COMMENT_MS 15000u
 
-/* ---- injecting ----------------------------------------------------------------------------------------------------------- */
-/* False: somebody misspelt a member, and is told. */
+/* ---- event injection ---- */
+/* Responds with 400 and returns false if the body contains an unknown field. */
 static bool has_known_fields(struct call *call, const char *known, const char *known_of_events)
 {
     OWNED(text_builder) why = { 0 };
@@ -19,7 +19,7 @@ static bool has_known_fields(struct call *call, const char *known, const char *k
     if (rc != 0) call_fail(call, 400, "invalid_request", "%s", text_builder_cstr(&why));
     return rc == 0;
 }
-/* `fields` of the event as text at the end of `texts`; false: neither missing nor an object. */
+/* Appends the event's `fields` object as JSON, or "{}" if it is missing. Returns false if `fields` is not an object. */
 static bool append_fields(struct text_builder *texts, const struct json *event)
 {
     const struct json *fields = json_get(event, "fields");
@@ -35,7 +35,8 @@ static void call_inject(struct call *call, const struct host_event *events, size
     if (!call_pipeline(call, &pipeline)) return;
     call_wait(call, &pipeline, host_inject(call->api->backend.host, call->id, events, count, done, call));
 }
-/* False: there is nothing more to do. */
+/* Returns true if the injection succeeded and the client is still waiting. Otherwise the call has been completed and
+ * freed. */
 static bool is_injected(struct call *call, const struct host_injection *injection)
 {
     if (!call_is_back(call)) return false;
@@ -51,7 +52,7 @@ static void on_event_injected(void *arg, const struct host_injection *injection)
     json_begin_object(w);
     json_field_bool(w, "accepted", injection->accepted > 0);
     if (injection->accepted == 0)
-        json_field_cstr(w, "reason", injection->unrouted > 0 ? "no stream takes events of this type" : "it failed: the log of the worker says why");
+        json_field_cstr(w, "reason", injection->unrouted > 0 ? "no stream consumes events of this type" : "processing failed; see the worker's log for the cause");
     json_field_array(w, "output_events");
     for (size_t i = 0; i < injection->outputs_count; i++) {
         json_begin_object(w);
@@ -69,7 +70,7 @@ void worker_api_pipeline_event(struct call *call)
     OWNED(text_builder) fields = { 0 };
     if (!has_known_fields(call, EVENT_FIELDS, NULL)) return;
     if (json_as_text(json_get(call->body, "event_type"), &type) != 0 || type.length == 0) {
-        call_fail(call, 400, "invalid_request", "event_type must be a text that is not empty");
+        call_fail(call, 400, "invalid_request", "event_type must be a non-empty string");
         return;
     }
     if (!append_fields(&fields, call->body)) {
@@ -79,7 +80,7 @@ void worker_api_pipeline_event(struct call *call)
     call_inject(call, &(struct host_event){ .type = type, .fields = text_builder_view(&fields) }, 1, on_event_injected);
 }
 
-/* A batch's outputs are flat: type and fields in one object. */
+/* Writes an output in the batch format, which puts the event type and the fields into one object. */
 static void put_flat(struct json_writer *w, const struct host_output *output)
 {
     struct text inner = output->fields;
@@ -119,7 +120,8 @@ void worker_api_pipeline_events(struct call *call)
     size_t count = 0, at = 0;
     for (const struct json *item = json_first(list); item != NULL; item = json_next(item)) {
         if (json_as_text(json_get(item, "event_type"), &events[count].type) != 0 || events[count].type.length == 0) continue;
-        if (append_fields(&texts, item)) ends[count++] = texts.length;       /* events that are none are counted only */
+        /* Invalid events are skipped and do not count as accepted. */
+        if (append_fields(&texts, item)) ends[count++] = texts.length;
     }
     for (size_t i = 0; i < count; at = ends[i++]) events[i].fields = text_slice(texts.data + at, ends[i] - at);
     call_inject(call, events, count, on_events_injected);
@@ -127,7 +129,7 @@ void worker_api_pipeline_events(struct call *call)
     free(events);
 }
 
-/* ---- live outputs -------------------------------------------------------------------------------------------------------- */
+/* ---- live outputs ---- */
 static void stream_send(struct call *call, const struct text_builder *text)
 {
     http_stream_send(call->http, text_builder_view(text));
@@ -195,7 +197,7 @@ void worker_api_pipeline_logs(struct call *call)
     struct host_tap_events events = { .arg = call, .on_output = on_output, .on_skipped = on_skipped, .on_ended = on_ended };
     if (!call_pipeline(call, &pipeline)) return;
     if (api->streams >= LIMIT_STREAMS_MAX) {
-        call_fail(call, 503, "overloaded", "%u log streams are open already: close one of them", api->streams);
+        call_fail(call, 503, "overloaded", "the limit of %u open log streams is reached; close a stream and retry", api->streams);
         return;
     }
     if (host_tap_open(&call->tap, api->backend.host, call->id, &events) != 0) {
@@ -210,7 +212,7 @@ void worker_api_pipeline_logs(struct call *call)
     http_stream_begin(call->http, call->headers.items, call->headers.count, "text/event-stream");
 }
 
-/* ---- why inputs come out, or not ----------------------------------------------------------------------------------------- */
+/* ---- traces ---- */
 void worker_api_pipeline_trace(struct call *call)
 {
     struct host_view pipeline;
@@ -218,7 +220,7 @@ void worker_api_pipeline_trace(struct call *call)
     struct text given;
     bool is_first = !http_request_query(call->http, "epoch", &given) && !http_request_query(call->http, "after", &given);
     if (!is_first && (!call_query_u64(call, "epoch", &after.epoch) || !call_query_u64(call, "after", &after.count))) {
-        call_fail(call, 400, "invalid_parameter", "epoch and after must be numbers, as the last answer had them (`epoch`, `count`)");
+        call_fail(call, 400, "invalid_parameter", "epoch and after must be numbers; use `epoch` and `count` from the previous response");
         return;
     }
     bool is_rest = http_request_query(call->http, "ended", &given) && text_is(given, "true");
@@ -233,6 +235,6 @@ void worker_api_pipeline_trace(struct call *call)
     int rc = is_rest ? host_trace_rest(call->api->backend.host, call->id, after, w) : host_trace(call->api->backend.host, call->id, after, w);
     json_end_object(w);
     if (rc == 0) call_respond_json(call, 200);
-    else if (is_rest) call_fail(call, 404, "pipeline_not_found", "no trace of this epoch has ended on this worker");
-    else call_fail(call, 503, "not_ready", "the pipeline does not run now");
+    else if (is_rest) call_fail(call, 404, "pipeline_not_found", "this worker has no finished trace for this epoch");
+    else call_fail(call, 503, "not_ready", "the pipeline is not running");
 }

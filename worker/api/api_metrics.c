@@ -1,4 +1,4 @@
-/* Health and numbers: the worker's, and those of one pipeline. */
+/* Handlers for health checks, worker metrics and per-pipeline metrics. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -7,14 +7,14 @@
 #include "common/vpl/program.h"
 #include "worker/api/call.h"
 
-#define LAG_MS_MAX 5000u                 /* a loop this late is taken for hung */
+#define LAG_MS_MAX 5000u /* /livez fails if the event loop lags by more than this. */
 
 static void call_status(const struct call *call, struct worker_status *out)
 {
     call->api->backend.status(call->api->backend.self, out);
 }
 
-/* ---- health -------------------------------------------------------------------------------------------------------------- */
+/* ---- health checks ---- */
 void worker_api_health(struct call *call)
 {
     struct worker_status status;
@@ -73,7 +73,7 @@ void worker_api_readyz(struct call *call)
     checks_respond(call, "ready", "not_ready", checks, ARRAY_COUNT(checks));
 }
 
-/* ---- numbers ------------------------------------------------------------------------------------------------------------- */
+/* ---- metrics ---- */
 void worker_api_metrics(struct call *call)
 {
     struct worker_api *api = call->api;

@@ -1,4 +1,4 @@
-/* Pipelines: list, get, and for a standalone worker create, reload, delete. */
+/* Handlers that list and read pipelines and, on a standalone worker, create, reload and delete them. */
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
@@ -25,7 +25,7 @@ static void put_pipeline(struct json_writer *w, const struct host_view *p)
     json_end_object(w);
 }
 
-/* ---- reading ------------------------------------------------------------------------------------------------------------- */
+/* ---- list and get ---- */
 struct listing {
     struct json_writer *writer;
     struct api_page page;
@@ -62,8 +62,8 @@ void worker_api_pipeline_get(struct call *call)
     call_respond_json(call, 200);
 }
 
-/* ---- standalone: starting ------------------------------------------------------------------------------------------------ */
-/* false: the call is answered with 422. */
+/* ---- create, reload and delete (standalone only) ---- */
+/* Responds with 422 and returns false if the program does not compile. */
 static bool source_compiles(struct call *call, struct text source)
 {
     OWNED(diag_list) diagnostics = { 0 };
@@ -81,11 +81,11 @@ static bool source_compiles(struct call *call, struct text source)
     }
     return rc == 0;
 }
-/* The source of the body, checked; false: the call is answered. */
+/* Gets and validates the `source` field of the request. On failure, sends an error response and returns false. */
 static bool call_source(struct call *call, struct text *out)
 {
     if (json_as_text(json_get(call->body, "source"), out) != 0) {
-        call_fail(call, 400, "invalid_request", "source must be a text");
+        call_fail(call, 400, "invalid_request", "source must be a string");
         return false;
     }
     if (out->length > LIMIT_VPL_SOURCE_BYTES_MAX) {
@@ -108,7 +108,7 @@ static void respond_started(struct call *call, const struct host_view *pipeline,
     json_end_object(w);
     call_respond_json(call, call->wait_status);
 }
-/* Answers once the pipeline no longer is starting, or the wait is over. */
+/* Responds once the pipeline has left the starting state or the wait has timed out. */
 static void on_started_state(struct call *call, bool is_late)
 {
     struct host_view pipeline;
@@ -126,7 +126,7 @@ static void call_start(struct call *call, const char *id, const char *name, stru
     char new_id[37] = "";
     int rc = call->api->backend.start(call->api->backend.self, id, name, source, new_id);
     if (rc == ERR_FULL) {
-        call_fail(call, 503, "overloaded", "the worker runs as many pipelines as it may");
+        call_fail(call, 503, "overloaded", "the worker has reached its pipeline limit; delete a pipeline or raise --max-pipelines");
         return;
     }
     if (rc != 0) {
@@ -147,7 +147,7 @@ static void call_start(struct call *call, const char *id, const char *name, stru
 }
 struct name_search {
     struct text name;
-    struct host_view found;              /* pipeline_id NULL: none */
+    struct host_view found; /* found.pipeline_id is NULL if no pipeline matches. */
 };
 static void on_name_search(void *arg, const struct host_view *pipeline)
 {
@@ -159,7 +159,7 @@ void worker_api_pipelines_create(struct call *call)
     struct name_search search = { 0 };
     struct text source;
     if (json_as_text(json_get(call->body, "name"), &search.name) != 0) {
-        call_fail(call, 400, "invalid_request", "name must be a text");
+        call_fail(call, 400, "invalid_request", "name must be a string");
         return;
     }
     if (!text_is_name(search.name, LIMIT_NAME_BYTES_MAX)) {
@@ -174,7 +174,7 @@ void worker_api_pipelines_create(struct call *call)
         call->wait_status = 200;
         respond_started(call, &search.found, false);
     } else {
-        call_fail(call, 409, "pipeline_exists", "a pipeline named %s already exists with another source", search.found.name);
+        call_fail(call, 409, "pipeline_exists", "a pipeline named %s already exists with a different source", search.found.name);
     }
 }
 void worker_api_pipeline_reload(struct call *call)

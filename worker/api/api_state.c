@@ -1,4 +1,4 @@
-/* What pipelines remember. */
+/* Handlers for state transfer, standby connections and checkpoints. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -9,7 +9,7 @@
 
 #define CHECKPOINT_VERSION 2u
 
-/* ---- what one remembered when it stopped here, for the worker that goes on with it; a coordinator gives the ticket for it --- */
+/* ---- requests from other workers, authorized by a ticket from a coordinator ---- */
 static bool has_ticket(const struct call *call, const struct host_state_request *request)
 {
     char ticket[TICKET_BYTES];
@@ -30,48 +30,48 @@ void worker_api_pipeline_state(struct call *call)
     struct host_state_request request = { 0 };
     struct host_state_piece piece;
     if (!call_query_u64(call, "epoch", &request.epoch) || !call_query_u64(call, "for", &request.for_epoch) || !call_query_u64(call, "from", &request.from)) {
-        call_fail(call, 400, "invalid_parameter", "epoch, for and from must be numbers");
+        call_fail(call, 400, "invalid_parameter", "the query parameters `epoch`, `for` and `from` must be numbers");
         return;
     }
     if (!has_ticket(call, &request)) {
-        call_fail(call, 401, "invalid_api_key", "a coordinator gives the ticket for this");
+        call_fail(call, 401, "invalid_api_key", "this request requires a valid ticket from a coordinator");
         return;
     }
     switch (host_give_state(call->api->backend.host, call->id, &request, &piece)) {
     case 0: respond_piece(call, &piece); return;
-    case ERR_BUSY: call_fail(call, 503, "not_ready", "the pipeline still runs here"); return;
-    case ERR_CONFLICT: call_fail(call, 409, "state_given", "another worker has got it"); return;
-    case ERR_TOO_BIG: call_fail(call, 413, "body_too_large", "the state is too large to be handed over"); return;
-    default: call_fail(call, 404, "pipeline_not_found", "no state of pipeline %s is kept here for that epoch", call->id); return;
+    case ERR_BUSY: call_fail(call, 503, "not_ready", "the pipeline is still running on this worker"); return;
+    case ERR_CONFLICT: call_fail(call, 409, "state_given", "the state was already transferred to another worker"); return;
+    case ERR_TOO_BIG: call_fail(call, 413, "body_too_large", "the state is too large to transfer"); return;
+    default: call_fail(call, 404, "pipeline_not_found", "this worker has no state of pipeline %s for that epoch", call->id); return;
     }
 }
 
-/* The worker that runs a pipeline comes to its standby. */
+/* Accepts the replication connection from a pipeline's primary to its standby on this worker. */
 void worker_api_pipeline_standby(struct call *call)
 {
     struct host_state_request request = { 0 };
     if (!call_query_u64(call, "epoch", &request.epoch) || !call_query_u64(call, "for", &request.for_epoch)) {
-        call_fail(call, 400, "invalid_parameter", "epoch and for must be numbers");
+        call_fail(call, 400, "invalid_parameter", "the query parameters `epoch` and `for` must be numbers");
     } else if (!has_ticket(call, &request)) {
-        call_fail(call, 401, "invalid_api_key", "a coordinator gives the ticket for this");
+        call_fail(call, 401, "invalid_api_key", "this request requires a valid ticket from a coordinator");
     } else if (!http_tunnel_is_wanted(call->http, HOST_FOLLOW_PROTOCOL)) {
-        call_fail(call, 426, "upgrade_required", "the workers are of different versions: this one speaks %s", HOST_FOLLOW_PROTOCOL);
+        call_fail(call, 426, "upgrade_required", "the workers run different versions; this worker requires the protocol %s", HOST_FOLLOW_PROTOCOL);
     } else {
         int rc = host_follow(call->api->backend.host, call->id, request.for_epoch, call->http);
         if (rc == 0) call_upgraded(call);
         else if (rc == ERR_BUSY) call_fail(call, 503, "not_ready", "the standby is not ready yet");
-        else call_fail(call, 404, "pipeline_not_found", "this worker is no standby of pipeline %s", call->id);
+        else call_fail(call, 404, "pipeline_not_found", "this worker is not a standby for pipeline %s", call->id);
     }
 }
 
-/* ---- what one remembers now ---------------------------------------------------------------------------------------------- */
+/* ---- checkpoints ---- */
 static void on_checkpoint(void *arg, const struct pipeline_checkpoint *checkpoint)
 {
     struct call *call = arg;
     struct json_writer *w = call_json(call);
     if (!call_is_back(call)) return;
     if (checkpoint->state.length > LIMIT_CHECKPOINT_BYTES_MAX) {
-        call_fail(call, 413, "body_too_large", "the pipeline remembers %zu bytes; a checkpoint has at most %u", checkpoint->state.length,
+        call_fail(call, 413, "body_too_large", "the pipeline has %zu bytes of state, which exceeds the checkpoint limit of %u bytes", checkpoint->state.length,
                   LIMIT_CHECKPOINT_BYTES_MAX);
         return;
     }
@@ -99,7 +99,7 @@ static void on_restored(void *arg, const struct pipeline_checkpoint *checkpoint)
     struct json_writer *w = call_json(call);
     if (!call_is_back(call)) return;
     if (checkpoint->result != 0) {
-        call_fail(call, 422, "invalid_checkpoint", "it was taken of another program or is damaged; the pipeline goes on with what it remembers");
+        call_fail(call, 422, "invalid_checkpoint", "the checkpoint is corrupt or belongs to a different program; the pipeline's state is unchanged");
         return;
     }
     json_begin_object(w);
@@ -127,5 +127,5 @@ void worker_api_pipeline_restore(struct call *call)
                    json_as_text(json_get(checkpoint, "state"), &source) == 0 && base64_read(source, &state) == 0;
     struct bytes given = bytes_buffer_view(&state);
     if (is_good) call_wait(call, &pipeline, host_take_checkpoint(call->api->backend.host, call->id, &given, on_restored, call));
-    else call_fail(call, 422, "invalid_checkpoint", "not a checkpoint of version %u", CHECKPOINT_VERSION);
+    else call_fail(call, 422, "invalid_checkpoint", "expected a valid checkpoint of version %u", CHECKPOINT_VERSION);
 }

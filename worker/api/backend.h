@@ -1,27 +1,28 @@
-/* What the worker's API asks of the worker beyond its pipelines: the composition root fills this, so that the API does not know the agent.
- * Every function runs on the control loop. */
+/* The interface through which the API reaches the rest of the worker. The composition root implements it, so that the
+ * API does not depend on the agent. All functions run on the control loop. */
 #pragma once
 
 #include "worker/host/host.h"
 
 struct worker_status {
-    const char *coordinator;             /* URL, or NULL */
-    const char *transport;               /* "ws", "rest", "none" */
-    bool is_identified;                  /* by a coordinator; standalone: true */
-    bool has_desired;                    /* the desired set was received; standalone: true */
+    const char *coordinator; /* URL of the current coordinator, or NULL. */
+    const char *transport; /* "ws", "rest" or "none". */
+    bool is_identified; /* A coordinator has accepted this worker. Always true when standalone. */
+    bool has_desired; /* The assignments have been received. Always true when standalone. */
     uint32_t streams_count;
     uint64_t events_processed;
     uint64_t outputs_emitted;
 };
 
-struct worker_backend {                  /* borrowed until worker_api_free */
+struct worker_backend { /* Borrowed until worker_api_free. */
     void *self;
     struct host *host;
     void (*status)(void *self, struct worker_status *out);
-    void (*collect_metrics)(void *self); /* brings the values that are not kept up to date by themselves */
+    void (*collect_metrics)(void *self); /* Updates the metrics that are computed at scrape time. */
     /* ---- standalone only ---- */
-    /* Starts a program that compiles; id NULL: a new pipeline, whose id goes to id_out; else a new epoch of that one.
-     * ERR_NOT_FOUND, ERR_FULL (capacity). */
+    /* Starts a program that is known to compile. If `id` is NULL, creates a pipeline and writes its id to id_out.
+     * Otherwise restarts that pipeline with a new epoch. Returns ERR_NOT_FOUND for an unknown id, or ERR_FULL if the
+     * worker is at capacity. */
     int (*start)(void *self, const char *id, const char *name, struct text source, char id_out[37]);
-    bool (*stop)(void *self, const char *id);             /* ends its broker sessions too */
+    bool (*stop)(void *self, const char *id); /* Stops a pipeline and deletes its broker sessions. */
 };

@@ -1,5 +1,7 @@
-/* One request of the worker's API from its arrival to its answer. A handler ends with exactly one call_respond or call_fail, at
- * once or later, after which the call is dead. A client that leaves cancels nothing: the call lives on without it. */
+/* A call holds the state of one API request until the response is sent. Used only on the control loop.
+ *
+ * A handler must invoke call_respond or call_fail exactly once, immediately or later, and must not use the call
+ * afterwards. The operation continues even if the client disconnects. */
 #pragma once
 
 #include "common/base/list.h"
@@ -9,10 +11,10 @@
 #include "worker/api/api.h"
 
 enum route_flag {
-    ROUTE_BODY = 1,                      /* a JSON object is required */
-    ROUTE_BATCH = 2,                     /* bodies of the 16 MiB class */
-    ROUTE_STANDALONE = 4,                /* else 409 managed */
-    ROUTE_LIMITED = 8,                   /* counts against the rate limit */
+    ROUTE_BODY = 1, /* The body must be a JSON object. */
+    ROUTE_BATCH = 2, /* The body may be up to 16 MiB. */
+    ROUTE_STANDALONE = 4, /* Standalone workers only. Other workers respond with 409. */
+    ROUTE_LIMITED = 8, /* Requests count against the rate limit. */
 };
 
 struct call;
@@ -21,65 +23,67 @@ struct worker_api {
     struct http_handler handler;
     struct worker_backend backend;
     struct metrics *metrics;
-    const struct http_server *server;    /* NULL: not known */
+    const struct http_server *server; /* NULL until worker_api_set_server is called. */
     char *worker_id;
     struct api_key key;
     size_t keys_count;                   /* 0 or 1 */
-    struct seal_keys seal_keys;          /* for calls from coordinators */
+    struct seal_keys seal_keys; /* Keys for sealed calls from coordinators. */
     struct site_policy sites;
     bool is_standalone;
     bool is_stopping;
     uint64_t opened_ms;
     struct rng rng;
-    struct list calls;                   /* all of them */
+    struct list calls; /* All calls in progress. */
     uint32_t streams;
     struct rate_limit rate_limit;
     struct net_timer *lag_timer;
-    uint64_t lag_due_ms, lag_ms;         /* how late the loop was at the last tick */
+    uint64_t lag_due_ms, lag_ms; /* Expected time of the next lag_timer tick, and the delay of the last tick. */
 };
 struct call {
     struct list node;
     struct worker_api *api;
-    struct http_request *http;           /* NULL after the client left, or the answer */
+    struct http_request *http; /* NULL after the response is sent or the client disconnects. */
     enum http_method method;
-    const struct api_route *route;       /* NULL: none matched */
-    char *id;                            /* owned path parameter, or NULL */
+    const struct api_route *route; /* NULL if no route matched. */
+    char *id; /* Owned copy of the {id} path parameter, or NULL. */
     char request_id[API_REQUEST_ID_BYTES];
-    struct json *body;                   /* owned; NULL without ROUTE_BODY */
+    struct json *body; /* The parsed body, owned by the call. NULL without ROUTE_BODY. */
     uint64_t started_us;
     struct api_headers headers;
-    char *location;                      /* owned value of a header */
-    struct text_builder answer;          /* see call_json */
+    char *location; /* Value of the Location header, owned by the call. */
+    struct text_builder answer; /* The response body, written through call_json. */
     struct json_writer writer;
     struct net_timer *timer;
-    /* handlers that wait */
-    void (*on_state)(struct call *call, bool is_late);   /* the state of pipeline `id` changed, or time is over */
-    bool is_awaited;                     /* the backend will call back: the call must stay */
+    /* Called when the status of pipeline `id` changes or the wait times out. */
+    void (*on_state)(struct call *call, bool is_late);
+    bool is_awaited; /* A backend callback is pending, so the call must not be freed yet. */
     unsigned wait_status;
-    /* streams */
+    /* Fields for live output streams. */
     struct host_tap *tap;
     bool is_stream;
     uint64_t skipped;
 };
 
-/* The answer as it is written; call_respond_json sends it. */
+/* Clears the response body and returns a JSON writer for it. Send the body with call_respond_json. */
 struct json_writer *call_json(struct call *call);
 void call_respond_json(struct call *call, unsigned status);
 void call_respond(struct call *call, unsigned status, const char *content_type, struct text body);
 void call_fail(struct call *call, unsigned status, const char *code, const char *format, ...) PRINTF_LIKE(4, 5);
-/* extra: "" or `,"key":value` */
+/* Like call_fail, with additional JSON fields. `extra` is empty or has the form `,"key":value`. */
 void call_fail_extra(struct call *call, unsigned status, const char *code, const char *extra, const char *message);
-void call_upgraded(struct call *call);                   /* its connection belongs to somebody else now */
+void call_upgraded(struct call *call); /* Completes a call whose connection was upgraded and has a new owner. */
 void call_free(struct call *call);
-/* The pipeline of the path; false: the call is answered with 404. */
+/* Looks up the pipeline named in the path. Responds with 404 and returns false if it is unknown or stopped. */
 bool call_pipeline(struct call *call, struct host_view *out);
-/* False: it is missing, or no number. */
+/* Parses a query parameter. Returns false if it is missing or is not a number. */
 bool call_query_u64(const struct call *call, const char *name, uint64_t *out);
-/* After an order to the pipeline whose result comes later, or `rc`: then the call is answered. */
+/* Keeps the call open for an asynchronous pipeline operation, with a timeout. `rc` is the result of starting the
+ * operation. If `rc` is an error, the error response is sent immediately. */
 void call_wait(struct call *call, const struct host_view *pipeline, int rc);
-/* It came. False: there is nobody to answer any more, and the call is gone. */
+/* Ends the wait started by call_wait. If the client has disconnected or the wait has timed out, frees the call and
+ * returns false. */
 bool call_is_back(struct call *call);
-/* Counts the answer in perun_http_requests_total and its duration. */
+/* Records the response in the request metrics and the log. */
 void call_count(const struct call *call, unsigned status);
 
 #define X(handler, method, pattern, role, flags, query) void handler(struct call *call);

@@ -1,4 +1,4 @@
-/* Parameters of a connector: reading, comparing and copying them. They come in by secrets.c. */
+/* Reads, compares and copies connector parameters. connector_params_add is in secrets.c. */
 #include "worker/connector/connector.h"
 
 #include <stdlib.h>

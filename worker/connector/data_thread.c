@@ -1,4 +1,4 @@
-/* Starting and joining a data thread, and the queue for connection attempts. */
+/* Starts and joins data threads, and queues their connection attempts. */
 #include "worker/connector/data_thread.h"
 
 #include <signal.h>
@@ -16,7 +16,7 @@ static void thread_main(void *arg)
     struct data_thread *thread = arg;
     (void)uv_run(&thread->loop, UV_RUN_DEFAULT);
 }
-/* Signals belong to the control loop; a data thread must not be interrupted by them. */
+/* Creates the thread with all signals blocked, so that only the control loop receives them. */
 static int thread_create_without_signals(struct data_thread *thread)
 {
     sigset_t all, before;
@@ -58,7 +58,7 @@ struct exit_task {
 static void on_exit_task(struct thread_task *task)
 {
     struct exit_task *exit_task = container_of(task, struct exit_task, task);
-    mailbox_close(exit_task->thread->mailbox, NULL, NULL);      /* the last handle: the loop ends */
+    mailbox_close(exit_task->thread->mailbox, NULL, NULL); /* Closing the last handle ends the loop. */
     free(exit_task);
 }
 void data_thread_join(struct data_thread *thread)
@@ -73,7 +73,7 @@ void data_thread_join(struct data_thread *thread)
     free(thread);
 }
 
-/* ---- turns --------------------------------------------------------------------------------------------------------------- */
+/* ---- Connect permits ---- */
 static void turns_give(struct data_thread *thread)
 {
     if (thread->is_giving) return;

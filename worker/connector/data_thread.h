@@ -1,5 +1,7 @@
-/* A data thread: one libuv loop, a mailbox as its only door, and the turn-taking of connection attempts (a broker's listen backlog
- * is short: a thousand connects at once take longer than one after the other). */
+/* A data thread runs one libuv loop. Other threads communicate with it only through its mailbox.
+ *
+ * The thread also limits concurrent connection attempts. Brokers have a short listen backlog, so a thousand
+ * simultaneous attempts would take longer than queued ones. */
 #pragma once
 
 #include <stdbool.h>
@@ -10,50 +12,54 @@
 #include "common/base/rng.h"
 #include "common/net/mailbox.h"
 
-struct thread_task {                     /* a message between threads: run is called once, on the receiving loop */
+struct thread_task { /* A message between threads. The receiving loop calls `run` once. */
     struct mailbox_item item;
     void (*run)(struct thread_task *task);
 };
-/* on_item of every mailbox of this folder. */
+/* The on_item callback for mailboxes that carry a struct thread_task. */
 void thread_task_run(void *self, struct mailbox_item *item);
 
-#define DATA_THREAD_CONNECTS_MAX 16u     /* of a few workers together fewer than the 100 that a broker lets wait */
+#define DATA_THREAD_CONNECTS_MAX 16u /* Keeps several workers together below a typical listen backlog of 100. */
 
 struct data_thread {
     uv_loop_t loop;
     uv_thread_t id;
     struct mailbox *mailbox;
-    struct rng rng;                      /* jitter; data thread only */
-    struct list connect_queue;           /* of struct connect_turn */
-    uint32_t connects;                   /* attempts under way */
-    uint32_t large_copies;               /* of states, for standbys: under way */
-    struct list gates;                   /* of brokers: see broker_gate.h */
-    bool is_giving;                      /* turns: on_turn may end or request one */
+    struct rng rng; /* Source of jitter. Data thread only. */
+    struct list connect_queue; /* List of struct connect_permit. */
+    uint32_t connects; /* Connection attempts in progress. */
+    uint32_t large_copies; /* Large snapshot transfers to standbys in progress. */
+    struct list gates; /* One circuit breaker per broker. See circuit_breaker.h. */
+    bool is_giving; /* Reentrancy guard, because on_granted may release or request a permit. */
     bool is_running;
 };
 
-/* The caller owns *out. */
+/* Starts a thread, which the caller must free with data_thread_join. Returns ERR_IO on failure. */
 MUST_CHECK int data_thread_start(struct data_thread **out);
-static inline void data_thread_post(struct data_thread *thread, struct thread_task *task)  /* any thread; takes task */
+/* Thread-safe. Takes ownership of the task. */
+static inline void data_thread_post(struct data_thread *thread, struct thread_task *task)
 {
     mailbox_post(thread->mailbox, &task->item);
 }
-/* Everything on the loop must be closed. Waits for the thread to end, which takes no longer than its current turn. */
+/* Stops and frees the thread. All handles on its loop must already be closed. Blocks until the current loop iteration
+ * ends. */
 void data_thread_join(struct data_thread *thread);
 
-/* From now until then, for uv_timer_start: at least 1. libuv runs timers until none is due, before it reads anything: one that is due at once, armed
- * by its own callback, would be all that the thread does. */
+/* Returns the timeout for uv_timer_start, which is at least 1 ms. libuv runs all due timers before it polls for I/O, so
+ * a timer that rearms itself with a zero timeout would starve the loop. */
 static inline uint64_t timer_wait_ms(uint64_t then_ms, uint64_t now_ms)
 {
     return then_ms > now_ms ? then_ms - now_ms : 1;
 }
 
-struct connect_turn {                    /* zeroed is idle; data thread only */
+struct connect_turn { /* Permission for one connection attempt. Idle when zeroed. Data thread only. */
     struct list node;
     bool is_queued;
     bool is_held;
     void (*on_turn)(struct connect_turn *turn);
 };
-/* on_turn runs now or later; then connect_turn_end must follow. */
+/* Requests a permit. on_granted may run before this function returns. The caller must later call
+ * connect_permit_release. */
 void connect_turn_request(struct data_thread *thread, struct connect_turn *turn);
-void connect_turn_end(struct data_thread *thread, struct connect_turn *turn);              /* also cancels; idle is fine */
+/* Releases the permit or cancels the request. Safe to call on an idle permit. */
+void connect_turn_end(struct data_thread *thread, struct connect_turn *turn);

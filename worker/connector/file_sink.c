@@ -1,5 +1,5 @@
-/* Sinks of local runs: standard output and a file, one output per line. What a batch produced is written with one call at its
- * end; that may block on a full pipe, which is what a person piping the output expects. */
+/* The console and file sinks for local runs. They write one output per line, with one write call per batch. The write
+ * blocks on a full pipe, as is usual for command-line tools. */
 #include <errno.h>
 #include <fcntl.h>
 #include <unistd.h>
@@ -12,13 +12,13 @@ enum sink_news { NEWS_CONNECTED = 1, NEWS_ENDED = 2, NEWS_PUBLISHED = 4, NEWS_CL
 
 struct sink {
     struct connection base;
-    int fd;                              /* -1: not open */
+    int fd; /* -1 if not open. */
     bool is_owned;
     struct bytes_buffer lines;
-    struct bytes_buffer lengths;         /* a size_t for each output in `lines`: plain text may contain line breaks */
+    struct bytes_buffer lengths; /* One size_t per output in `lines`, because plain text may contain line breaks. */
     uint32_t lines_count;
-    uint32_t published, failed;          /* to be told */
-    unsigned news;                       /* enum sink_news, to be told */
+    uint32_t published, failed; /* Not yet reported through on_settled. */
+    unsigned news; /* Bit set of enum sink_event. */
     bool is_posted;
     struct thread_task task;
     char *error;
@@ -65,8 +65,8 @@ static void on_news(struct thread_task *task)
     if ((news & NEWS_CLOSED) != 0) sink_free(sink);
 }
 
-/* ---- lines --------------------------------------------------------------------------------------------------------------- */
-/* JSON with line breaks is made one line by leaving out the blanks outside of strings. */
+/* ---- Writing ---- */
+/* Appends JSON as a single line by removing all whitespace outside strings. */
 static void append_without_blanks(struct bytes_buffer *out, struct bytes payload)
 {
     bool is_in_string = false;
@@ -128,7 +128,7 @@ static bool sink_is_full(const struct connection *connection)
     return false;
 }
 
-/* ---- life ---------------------------------------------------------------------------------------------------------------- */
+/* ---- Lifecycle ---- */
 static int sink_open(struct connection **out, const struct connection_options *options, const struct connection_class *class)
 {
     struct sink *sink = mem_zalloc(sizeof *sink);

@@ -1,15 +1,18 @@
-/* Outputs as HTTP requests: one request an output, its payload the body, one at a time and in order over a kept connection.
+/* The HTTP sink. Each output becomes the body of one request. Requests are sent one at a time, in order, over a
+ * keep-alive connection.
  *
- * An output is done when the server has said so (2xx). A status that blames the event (400, 409, 413, 415, 422) gives that event up;
- * everything else, from 401 to 503 and silence, is trouble of the server or of the connector: the connection ends with the cause, the
- * pipeline says so, and after a reconnect the same output is sent again. So nothing is lost, and what the server had taken without saying
- * so comes twice.
+ * A 2xx response settles the output. The statuses 400, 409, 413, 415 and 422 indicate a bad event, which is discarded.
+ * Any other status or a timeout indicates a server or configuration problem. The connection then ends with that reason,
+ * and the output is resent after reconnecting. Delivery is therefore at least once.
  *
- * Is it the event or the server? The next events tell: one that is refused (404), or was answered 500 or 503 `tries` times, is a suspect, and
- * those behind it are asked. If the server takes one, the suspects are asked once more and then given up; if it takes none, the server is in
- * trouble, and all are sent again. If there are dead letters, everything that waits goes there after `tries` tries, so that other streams go on
- * beyond LIMIT_INPUTS_PASSED_MAX: their inputs come by the same window.
- * A few outputs are still held, to see when the server is back. */
+ * Some failures could be caused by either the event or the server. An output that is refused (404, for example), or
+ * that gets a status such as 500 or 503 `tries` times, becomes a suspect, and the sink sends the following outputs. If
+ * the server accepts one of them, each suspect is retried once and discarded if it fails again. Otherwise the server is
+ * at fault and all outputs are resent.
+ *
+ * If dead letters are configured, all queued outputs become dead letters after `tries` attempts. Other streams share
+ * the input window and would otherwise stall after LIMIT_INPUTS_PASSED_MAX inputs. A few outputs stay queued to detect
+ * when the server recovers. */
 
 #include "common/base/limits.h"
 #include "common/base/mem.h"
@@ -21,47 +24,49 @@
 
 #define TIMEOUT_MS_DEFAULT 5000u
 #define TIMEOUT_MS_MAX 600000u
-#define TRIES_DEFAULT 10u                /* with the pauses in between about a quarter of a minute */
+#define TRIES_DEFAULT 10u /* About 15 s, including backoff. */
 #define TRIES_MAX 1000u
-#define GIVEN_UP_DOWN 2u                 /* in a row: it is the server */
+#define GIVEN_UP_DOWN 2u /* Consecutive discards after which the server is considered down. */
 #define HELD_WHILE_DOWN 4u
-#define SUSPECTS_MAX 32u                 /* in a row: it is the server */
-#define FULL_REQUESTS 32u                /* while the server answers: a close waits for them */
+#define SUSPECTS_MAX 32u /* Consecutive suspects after which the server is considered at fault. */
+#define FULL_REQUESTS 32u /* Queue limit for a healthy server. It is small because a close drains the queue. */
 #define FULL_BYTES (1u << 20)
-#define SKIPPED_BYTES_MAX (1u << 20)     /* of an answer's body; a longer one costs its connection */
+#define SKIPPED_BYTES_MAX (1u << 20) /* A longer response body is not read. The connection is dropped instead. */
 
 enum http_phase {
-    HTTP_IDLE,                           /* down */
-    HTTP_CONNECTING,                     /* the first answer, or an open socket with nothing to send, makes it up */
+    HTTP_IDLE, /* Not connected. */
+    HTTP_CONNECTING, /* Lasts until the first response, or until the socket opens if there is nothing to send. */
     HTTP_UP,
-    HTTP_EMPTYING,                       /* closing: sends what waits */
-    HTTP_CLOSED,                         /* frees itself with the next wake-up */
+    HTTP_EMPTYING, /* Sending the queued outputs before closing. */
+    HTTP_CLOSED, /* The next wake-up frees the sink. */
 };
 struct http_sink {
     struct connection base;
     struct url url;
-    char *head;                          /* of every request, up to the value of content-length */
+    char *head; /* Common request header, up to the value of content-length. */
     uint32_t timeout_ms;
-    struct tls_context *tls;             /* NULL: plain */
+    struct tls_context *tls; /* NULL for plain HTTP. */
     struct outbox outbox;
     enum http_phase phase;
-    struct tcp_link *link;               /* NULL: none; the next request opens one */
+    struct tcp_link *link; /* If NULL, the next request opens a link. */
     bool is_open;
-    bool is_used;                        /* the link has carried an answer: the server may close it between requests */
-    bool is_asked;                       /* a request is under way */
-    uint64_t asked;                      /* its position */
+    bool is_used; /* The link has carried a response, so the server may close it between requests. */
+    bool is_asked;
+    uint64_t asked; /* Outbox position of the request in flight. */
     bool was_full;
-    bool is_behind;                      /* since the server was in trouble, until what has gathered is sent: other streams do not wait for that */
+    /* Raises the queue limit from a server failure until the backlog is sent, so that other streams are not blocked. */
+    bool is_behind;
     struct bytes_buffer in;
     size_t scanned;
-    uint64_t skip_bytes;                 /* of the body of the answer */
-    uint32_t settled, failed;            /* to be told */
+    uint64_t skip_bytes; /* Bytes of the response body that remain to be skipped. */
+    uint32_t settled, failed; /* Not yet reported through on_settled. */
     uint32_t tries_max;
-    uint32_t tries;                      /* that came to nothing since the server took or refused an event, or one was given up */
-    uint32_t given_up;                   /* in a row */
-    char *cause;                         /* of the last of these tries */
-    uint64_t witness;                    /* an event that was taken: what the server still does not take of those before is given up */
-    bool has_taken;                      /* the server has taken an event: URL and token are right */
+    uint32_t tries; /* Failed attempts since an output was last accepted, rejected or discarded. */
+    uint32_t given_up; /* Consecutive discards. */
+    char *cause; /* Reason for the last failed attempt. */
+    /* Position of an output that settled after some suspects. Earlier outputs that fail again are discarded. */
+    uint64_t witness;
+    bool has_taken; /* The server has accepted an event, so the URL and token are valid. */
     uv_timer_t timer;
     struct thread_task wake;
     bool is_awake;
@@ -80,8 +85,8 @@ static void sink_wake(struct http_sink *sink)
     data_thread_post(sink->base.options.thread, &sink->wake);
 }
 
-/* ---- ending -------------------------------------------------------------------------------------------------------------- */
-/* Suspects stay as they are; see sink_drop_link. */
+/* ---- Disconnecting ---- */
+/* Closes the link without rewinding the outbox, so suspects are not resent yet. */
 static void sink_close_link(struct http_sink *sink)
 {
     tcp_link_drop(sink->link);
@@ -92,7 +97,7 @@ static void sink_close_link(struct http_sink *sink)
     sink->skip_bytes = 0;
     (void)uv_timer_stop(&sink->timer);
 }
-/* What the server has not taken is sent again. */
+/* Closes the link and queues all unsettled outputs for resending. */
 static void sink_drop_link(struct http_sink *sink)
 {
     sink_close_link(sink);
@@ -107,10 +112,10 @@ static void sink_finish(struct http_sink *sink)
 static void sink_tell_refused(const struct http_sink *sink, const struct outbox_item *item, const char *why)
 {
     struct connection_publication publication = outbox_publication(item);
-    publication.topic = text_of("");     /* sink_publish has put one in */
+    publication.topic = text_of(""); /* Remove the placeholder topic that sink_publish added. */
     sink->base.options.events->on_refused(sink->base.options.self, &publication, why);
 }
-/* `item` waits in the outbox, in front. */
+/* Discards `item`, which must be the next unsent output in the outbox. */
 static void sink_give_up(struct http_sink *sink, const struct outbox_item *item)
 {
     uint64_t position = item->position;
@@ -124,12 +129,13 @@ static bool sink_is_down(const struct http_sink *sink)
 {
     return sink->given_up >= GIVEN_UP_DOWN;
 }
-/* May the event be why, rather than the server's state? */
+/* True for a 5xx status that a particular event might have caused. */
 static bool may_be_of_the_event(unsigned status)
 {
     return status >= 500 && (status < 502 || status > 504);
 }
-/* A try came to nothing, with this answer or none (0), and everything waits in the outbox. is_alone: no other event was answered so. */
+/* Counts a failed attempt and discards outputs at the retry limit. The outbox must be rewound. `status` is 0 if there
+ * was no response. `is_alone` means that no other output failed in this attempt. */
 static void sink_count_try(struct http_sink *sink, unsigned status, bool is_alone, const char *why)
 {
     struct outbox_item item;
@@ -153,12 +159,12 @@ static void sink_end_by(struct http_sink *sink, enum connection_end end, unsigne
     OWNED(text_builder) reason = { 0 };
     bool is_alone = sink->outbox.sent <= 1;
     text_append_format(&reason, "%s://%s: %s", sink->url.is_tls ? "https" : "http", sink->url.authority, why);
-    sink->base.was_reached = sink->is_open;          /* a move would help nobody, and begin the count of tries anew */
+    sink->base.was_reached = sink->is_open; /* A failover would not help, and it would reset the retry count. */
     sink_drop_link(sink);
     sink_count_try(sink, status, is_alone, why);
     sink->phase = HTTP_IDLE;
     sink->is_behind = true;
-    sink_wake(sink);                     /* there may be room now */
+    sink_wake(sink); /* The outbox may have capacity again. */
     sink->base.options.events->on_ended(sink->base.options.self, end, text_builder_cstr(&reason));
 }
 static void sink_end(struct http_sink *sink, enum connection_end end, const char *why)
@@ -166,7 +172,7 @@ static void sink_end(struct http_sink *sink, enum connection_end end, const char
     sink_end_by(sink, end, 0, why);
 }
 
-/* ---- answers ------------------------------------------------------------------------------------------------------------- */
+/* ---- Responses ---- */
 static bool sink_is_full(const struct connection *connection)
 {
     const struct http_sink *sink = container_of(connection, const struct http_sink, base);
@@ -188,7 +194,7 @@ static bool is_of_the_event(unsigned status)
 {
     return status == 400 || status == 409 || status == 413 || status == 415 || status == 422;
 }
-/* Will not be answered otherwise a little later. */
+/* True if an early retry would get the same status. */
 static bool is_refusal(unsigned status)
 {
     return status >= 300 && status < 500 && status != 408 && status != 425 && status != 429;
@@ -196,7 +202,7 @@ static bool is_refusal(unsigned status)
 static void sink_in_trouble(struct http_sink *sink, unsigned status, const char *why)
 {
     enum connection_end end = sink->phase == HTTP_CONNECTING ? CONNECTION_UNREACHABLE : CONNECTION_LOST;
-    if (is_refusal(status) && !sink->has_taken) end = CONNECTION_REFUSED;        /* somebody has to mend URL or token */
+    if (is_refusal(status) && !sink->has_taken) end = CONNECTION_REFUSED; /* The URL or token is probably wrong. */
     sink_end_by(sink, end, status, why);
 }
 static void sink_event_refused(struct http_sink *sink, const char *why)
@@ -206,20 +212,22 @@ static void sink_event_refused(struct http_sink *sink, const char *why)
     sink_tell_refused(sink, &item, why);
     sink->failed++;
 }
-/* Asks the next event whether it is the one before that the server does not take; false: there is none, or there were enough. */
+/* Makes the failed output a suspect, so that the next output can show whether the server works. Returns false if the
+ * output should be retried first, no other output is queued, or there are too many suspects. */
 static bool sink_suspects(struct http_sink *sink, unsigned status)
 {
-    bool was_tried = sink->tries + 2 >= sink->tries_max || sink_is_down(sink);       /* the last try comes after those */
+    /* Reserve the last attempt for the retry after the following outputs. */
+    bool was_tried = sink->tries + 2 >= sink->tries_max || sink_is_down(sink);
     if ((!is_refusal(status) && !was_tried) || sink->outbox.waiting == 0 || sink->outbox.sent >= SUSPECTS_MAX) return false;
-    sink_close_link(sink);               /* servers may hang up behind a refusal: the next event must not meet that */
+    sink_close_link(sink); /* A server may disconnect after an error, which must not affect the next output. */
     return true;
 }
-/* The answer to the request under way; false if the connection ended with it. */
+/* Handles the status of the request in flight. Returns false if the link was closed. */
 static bool sink_answered(struct http_sink *sink, unsigned status)
 {
     bool is_done = status >= 200 && status < 300, is_refused = !is_done && (is_of_the_event(status) || sink->asked < sink->witness);
     char why[96];
-    (void)snprintf(why, sizeof why, "the server answers %u %s", status, http_reason(status));
+    (void)snprintf(why, sizeof why, "the server returned %u %s", status, http_reason(status));
     if (!is_done && !is_refused) {
         if (!sink_suspects(sink, status)) sink_in_trouble(sink, status, why);
         return false;
@@ -227,7 +235,7 @@ static bool sink_answered(struct http_sink *sink, unsigned status)
     if (is_done) sink->settled++;
     else sink_event_refused(sink, why);
     outbox_done(&sink->outbox, sink->asked);
-    if (sink->outbox.sent > 0) {         /* suspects: asked once more, for the server may just have come back */
+    if (sink->outbox.sent > 0) { /* Retry the suspects once, because the server may have just recovered. */
         sink->witness = sink->asked;
         outbox_rewind(&sink->outbox);
     }
@@ -239,14 +247,14 @@ static bool sink_answered(struct http_sink *sink, unsigned status)
     (void)uv_timer_stop(&sink->timer);
     return true;
 }
-/* Takes one whole head, if it is there. */
+/* Consumes one response header. Returns false if the header is incomplete or the request failed. */
 static bool sink_take_head(struct http_sink *sink)
 {
     struct http_head head;
     size_t length;
     if (!http_head_take_answer(&sink->in, &sink->scanned, &head, &length)) return false;
     if (head.status == 0 || head.status == 101 || !sink->is_asked) {
-        sink_end(sink, sink->phase == HTTP_CONNECTING ? CONNECTION_UNREACHABLE : CONNECTION_LOST, "the answer is not HTTP/1.1");
+        sink_end(sink, sink->phase == HTTP_CONNECTING ? CONNECTION_UNREACHABLE : CONNECTION_LOST, "the response is not HTTP/1.1");
         return false;
     }
     unsigned status = head.status;
@@ -254,7 +262,7 @@ static bool sink_take_head(struct http_sink *sink)
     uint64_t body_bytes = is_bodiless || !head.has_length ? 0 : head.length;
     bytes_buffer_consume(&sink->in, length);
     sink->scanned = 0;
-    if (status < 200) return true;       /* an interim answer: the real one follows */
+    if (status < 200) return true; /* An interim response. The final response follows. */
     if (!sink_answered(sink, status)) return false;
     if (is_kept && body_bytes <= SKIPPED_BYTES_MAX) sink->skip_bytes = body_bytes;
     else sink_drop_link(sink);
@@ -283,7 +291,7 @@ static void on_bytes(void *self, struct bytes bytes)
     sink_tell(sink);
 }
 
-/* ---- requests ------------------------------------------------------------------------------------------------------------ */
+/* ---- Requests ---- */
 static void sink_write(struct http_sink *sink, const struct outbox_item *item)
 {
     char rest[96];
@@ -308,7 +316,7 @@ static void on_open(void *self)
     }
     sink_ask(sink);
 }
-/* A server may close a kept connection at any time: the request that met this is asked once more on a new one. */
+/* A server may close a keep-alive connection at any time. In that case, retry the request once on a new connection. */
 static void on_end(void *self, const char *reason)
 {
     struct http_sink *sink = self;
@@ -324,7 +332,7 @@ static const struct tcp_link_events link_events = { .on_open = on_open, .on_byte
 static void on_timeout(uv_timer_t *timer)
 {
     struct http_sink *sink = container_of(timer, struct http_sink, timer);
-    sink_end(sink, sink->phase == HTTP_CONNECTING ? CONNECTION_UNREACHABLE : CONNECTION_LOST, "no answer");
+    sink_end(sink, sink->phase == HTTP_CONNECTING ? CONNECTION_UNREACHABLE : CONNECTION_LOST, "no response");
 }
 static void sink_open_link(struct http_sink *sink)
 {
@@ -332,7 +340,7 @@ static void sink_open_link(struct http_sink *sink)
     sink->link = tcp_link_open(&sink->base.options.thread->loop, &target, &link_events, sink);
     (void)uv_timer_start(&sink->timer, on_timeout, sink->timeout_ms, 0);
 }
-/* The next request, if there is one and the way is free; a close is over when there is none. */
+/* Sends the next request if none is in flight. Finishes a pending close when no output is left. */
 static void sink_ask(struct http_sink *sink)
 {
     struct outbox_item item;
@@ -349,7 +357,7 @@ static void sink_ask(struct http_sink *sink)
     }
 }
 
-/* ---- the class ----------------------------------------------------------------------------------------------------------- */
+/* ---- Connection class operations ---- */
 static int sink_publish(struct connection *connection, const struct connection_publication *publication)
 {
     struct http_sink *sink = sink_of(connection);
@@ -357,7 +365,7 @@ static int sink_publish(struct connection *connection, const struct connection_p
     struct outbox_item oldest;
     while (sink_is_down(sink) && sink->outbox.sent + sink->outbox.waiting >= HELD_WHILE_DOWN && outbox_peek(&sink->outbox, &oldest))
         sink_give_up(sink, &oldest);
-    request.topic = TEXT("http");        /* the outbox is one of topics; here the URL says where */
+    request.topic = TEXT("http"); /* A placeholder, because the outbox requires a valid topic. */
     int rc = outbox_add(&sink->outbox, &request, 0, 0);
     if (rc == 0 && sink_is_full(connection)) sink->was_full = true;
     return rc;
@@ -391,7 +399,7 @@ static void sink_close(struct connection *connection, enum connection_close how,
     sink->phase = HTTP_EMPTYING;
     sink_wake(sink);
 }
-/* ---- life ---------------------------------------------------------------------------------------------------------------- */
+/* ---- Lifecycle ---- */
 static void on_timer_closed(uv_handle_t *handle)
 {
     struct http_sink *sink = container_of((uv_timer_t *)handle, struct http_sink, timer);
@@ -409,7 +417,7 @@ static void on_wake(struct thread_task *task)
 {
     struct http_sink *sink = container_of(task, struct http_sink, wake);
     bool is_last = sink->phase == HTTP_CLOSED;
-    sink->is_awake = is_last;            /* nobody posts another one for what is being freed */
+    sink->is_awake = is_last; /* Prevent further wake-ups while the sink is being freed. */
     sink_tell(sink);
     if (is_last) uv_close((uv_handle_t *)&sink->timer, on_timer_closed);
     else if (sink->phase == HTTP_EMPTYING) sink_ask(sink);
@@ -440,11 +448,11 @@ static int read_params(struct http_sink *sink, const struct connector_params *pa
         return ERR_INVALID;
     }
     if (has_line_break(connector_param(params, "token", NULL)) || has_line_break(connector_param(params, "method", NULL))) {
-        text_append_cstr(why, "parameters token and method must be one line");
+        text_append_cstr(why, "parameters token and method must not contain line breaks");
         return ERR_INVALID;
     }
     if (!sink->url.is_tls || tls_context_open(&sink->tls, TLS_CLIENT, &(struct tls_files){ .ca = ca_file }) == 0) return 0;
-    text_append_cstr(why, "ca_file cannot be used: the worker's log says why");
+    text_append_cstr(why, "cannot load ca_file; see the worker log for details");
     return ERR_INVALID;
 }
 static int sink_open(struct connection **out, const struct connection_options *options, struct text_builder *why)

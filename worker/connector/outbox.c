@@ -1,16 +1,17 @@
-/* One growing buffer: [head, next) is sent, [next, end) waits. Records are freed from the front once done, and the buffer is
- * moved together only when the free front is the larger half, so the cost per publication stays constant. */
+/* The outbox is one growing buffer of records. [head, next) has been sent and [next, end) is unsent. Settled records
+ * are removed from the front. The buffer is compacted only when the unused front exceeds half of it, so the amortized
+ * cost per publication is constant. */
 #include "worker/connector/outbox.h"
 
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
 
-#define CAPACITY_KEPT_BYTES 65536u       /* a larger buffer is given back when it is empty */
+#define CAPACITY_KEPT_BYTES 65536u /* A larger buffer is freed when it becomes empty. */
 
 struct record {
     uint64_t number;
-    uint32_t length;                     /* all of it, aligned to 8 */
+    uint32_t length; /* Total size in bytes, rounded up to a multiple of 8. */
     uint32_t payload_bytes;
     uint16_t topic_bytes;
     uint8_t qos;
@@ -18,9 +19,9 @@ struct record {
     bool was_sent;
     bool is_done;
     bool is_withheld;
-    bool is_moved;                       /* done, and a copy of it is not */
+    bool is_moved; /* The record was replaced by a copy at the end of the queue. */
     bool is_released;
-    uint16_t input;                      /* packet id; 0: none, or it was acknowledged */
+    uint16_t input; /* Packet id of the input, or 0 if there is no unacknowledged input. */
     uint16_t id;
 };
 
@@ -87,7 +88,7 @@ static bool is_to_send(const struct record *record)
 {
     return !record->is_done && !record->is_withheld && !record->is_released;
 }
-/* Steps `next` over what is done already, or withheld: left behind by outbox_rewind in the middle of the buffer. */
+/* Advances `next` past records that must not be sent. After outbox_rewind, these can be anywhere in the buffer. */
 static void outbox_skip_done(struct outbox *outbox)
 {
     while (outbox->next < outbox->end && !is_to_send(record_at(outbox, outbox->next))) outbox->next += record_at(outbox, outbox->next)->length;
@@ -204,7 +205,8 @@ uint32_t outbox_drop_withheld(struct outbox *outbox, uint16_t input)
     outbox_trim(outbox);
     return before - outbox->withheld;
 }
-/* By copies behind the end: those in front may be sent already. Making room moves the buffer, so positions count. */
+/* The records are copied to the end, because `next` may already have passed them. The loop uses positions instead of
+ * offsets, because reserving space can compact the buffer. */
 uint32_t outbox_release(struct outbox *outbox)
 {
     uint32_t released = outbox->withheld;
@@ -217,7 +219,7 @@ uint32_t outbox_release(struct outbox *outbox)
             record_give_up(outbox, record);
             record->is_moved = true;
             copy->is_withheld = false;
-            copy->input = 0;             /* it does not come again, or it would have */
+            copy->input = 0; /* The input will not be redelivered. */
             outbox->end += length;
             outbox->waiting++;
             outbox->waiting_bytes += length;

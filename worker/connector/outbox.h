@@ -1,5 +1,5 @@
-/* Publications of one connection in order, kept until the broker has acknowledged them: what a lost connection leaves open is sent
- * again on the next one. Any client uses it. Not thread-safe. */
+/* An ordered queue of one connection's publications. A publication stays queued until the peer acknowledges it, so it
+ * can be resent after a reconnect. Not thread-safe. */
 #pragma once
 
 #include <stdbool.h>
@@ -9,68 +9,76 @@
 #include "common/base/err.h"
 #include "worker/connector/connector.h"
 
-struct outbox {                          /* zeroed is empty */
+struct outbox { /* A zeroed struct is empty. */
     uint8_t *data;
-    size_t head;                         /* oldest publication that is not done */
-    size_t next;                         /* first that is not sent */
+    size_t head; /* Offset of the oldest unsettled publication. */
+    size_t next; /* Offset of the first unsent publication. */
     size_t end;
     size_t capacity;
-    uint64_t base;                       /* position of data[0] */
-    uint32_t sent;                       /* sent and not done */
-    uint32_t waiting;                    /* not sent */
-    uint32_t withheld;                   /* neither: see outbox_withhold */
+    uint64_t base; /* Position of data[0]. */
+    uint32_t sent; /* Number of publications in flight. */
+    uint32_t waiting; /* Number of unsent publications. */
+    uint32_t withheld; /* Counted in neither `sent` nor `waiting`. See outbox_withhold. */
     size_t waiting_bytes;
-    uint64_t settled;                    /* how many are done with all that were added before them, */
-    uint64_t settled_number;             /* and the highest number of these */
+    uint64_t settled; /* Number of publications settled so far, up to the first unsettled one. */
+    uint64_t settled_number; /* Highest output number among the publications counted in `settled`. */
 };
-struct outbox_item {                     /* borrowed until the next call */
-    uint64_t position;                   /* names it, for outbox_done */
-    const char *topic;                   /* NUL-terminated */
+struct outbox_item { /* Valid until the next call on the outbox. */
+    uint64_t position; /* Identifies the publication for outbox_done. */
+    const char *topic; /* NUL-terminated. */
     struct bytes payload;
     uint8_t qos;
     bool retain;
-    bool was_sent;                       /* on an earlier connection: may arrive twice */
-    uint64_t number;                     /* of the publication */
-    uint16_t input;                      /* as given to outbox_add */
-    uint16_t id;                         /* packet id at QoS 2; 0: it has none yet */
+    bool was_sent; /* Already sent on an earlier connection, so it may arrive twice. */
+    uint64_t number; /* See connection_publication.number. */
+    uint16_t input; /* Packet id of the input, as passed to outbox_add. */
+    uint16_t id; /* QoS 2 packet id, or 0 if not yet assigned. */
 };
 
-/* ERR_INVALID: a topic that no broker takes (empty, over 65,535 bytes, not UTF-8, with NUL or wildcard). ERR_TOO_BIG: the payload.
- * input: packet id of the unacknowledged input that it is an output of; 0: of none. id: its own, which it keeps; 0: see outbox_sent. */
+/* Appends a copy of the publication. `input` is the packet id of the unacknowledged input that caused it, or 0. `id` is
+ * its own fixed packet id, or 0 to assign one in outbox_sent.
+ *
+ * Returns ERR_TOO_BIG for an oversized payload. Returns ERR_INVALID if the topic is empty, exceeds 65,535 bytes, is not
+ * UTF-8, or contains NUL or a wildcard. */
 MUST_CHECK int outbox_add(struct outbox *outbox, const struct connection_publication *publication, uint16_t input, uint16_t id);
-/* The next one to send; false if there is none. */
+/* Gets the next publication to send. Returns false if there is none. */
 bool outbox_peek(const struct outbox *outbox, struct outbox_item *out);
-void outbox_get(const struct outbox *outbox, uint64_t position, struct outbox_item *out);     /* one that is not done */
+/* Gets the publication at `position`, which must be unsettled. */
+void outbox_get(const struct outbox *outbox, uint64_t position, struct outbox_item *out);
 static inline struct connection_publication outbox_publication(const struct outbox_item *item)
 {
     return (struct connection_publication){ .topic = text_of(item->topic), .payload = item->payload, .qos = item->qos, .retain = item->retain,
                                            .number = item->number };
 }
-/* That one is on its way, and keeps this packet id on the next connection; 0: it gets another one. */
+/* Marks the publication from outbox_peek as sent. A nonzero `id` is reused as its packet id after a reconnect. */
 void outbox_sent(struct outbox *outbox, uint16_t id);
-/* QoS 2: the other side has it, and was told to pass it on. It is not sent again, unless the other side forgets. */
+/* Records that PUBREL was sent for a QoS 2 publication. The publication is not resent unless the broker loses the
+ * session. */
 void outbox_released(struct outbox *outbox, uint64_t position);
-void outbox_forget_released(struct outbox *outbox);                      /* right after outbox_rewind: it did */
-/* Packet ids that belong to what is not done: that of the first one from *position on, which moves behind it; false: there is no more. */
+/* Requeues released publications after the session was lost. Call directly after outbox_rewind. */
+void outbox_forget_released(struct outbox *outbox);
+/* Iterates over the packet ids of publications that are neither settled nor released. Gets the first id at or after
+ * *position and advances *position. Returns false at the end. */
 bool outbox_next_id(const struct outbox *outbox, uint64_t *position, uint16_t *id);
-/* The lowest number of what is not done; 0: there is none. */
+/* Returns the lowest output number among the unsettled publications, or 0 if there is none. */
 uint64_t outbox_first_number(const struct outbox *outbox);
-void outbox_done(struct outbox *outbox, uint64_t position);              /* in any order; of one that was sent */
-void outbox_rewind(struct outbox *outbox);                               /* the connection is gone: what is not done is not sent */
-/* Right after outbox_rewind, the session being kept: the broker sends those inputs again, and to send their outputs too would double
- * them; unless it was killed and remembers an older state. So outputs of inputs wait until that is known. */
+void outbox_done(struct outbox *outbox, uint64_t position); /* Settles a sent publication. Any order is allowed. */
+void outbox_rewind(struct outbox *outbox); /* Marks the publications in flight as unsent after a disconnect. */
+/* Withholds the outputs of unacknowledged inputs. Call directly after outbox_rewind if the session was resumed. The
+ * broker normally redelivers those inputs, so resending their outputs would create duplicates. A broker that crashed
+ * may have lost the inputs, however, so the outputs cannot be dropped yet. */
 void outbox_withhold(struct outbox *outbox);
-/* The input came again: what is withheld of it is done. Returns how many. */
+/* Drops the withheld outputs of a redelivered input and returns their count. */
 uint32_t outbox_drop_withheld(struct outbox *outbox, uint16_t input);
-/* No more inputs come again: what is withheld is sent, behind what waits. Returns how many. */
+/* Moves all withheld outputs to the end of the queue and returns their count. Call when redelivery has finished. */
 uint32_t outbox_release(struct outbox *outbox);
 static inline bool outbox_is_empty(const struct outbox *outbox)
 {
     return outbox->sent == 0 && outbox->waiting == 0;
 }
-/* What the other side may not have, the oldest first. */
+/* outbox_each visits the publications that the peer may not have received, oldest first. */
 typedef void (*outbox_visit_fn)(void *arg, const struct connection_publication *publication);
 void outbox_each(const struct outbox *outbox, outbox_visit_fn visit, void *arg);
-/* The end: what is neither done nor released goes to `events`, see on_left, and the outbox is freed. */
+/* Passes each publication that is neither settled nor released to on_undelivered, then frees the outbox. */
 void outbox_leave(struct outbox *outbox, const struct connection_events *events, void *self);
 void outbox_free(struct outbox *outbox);

@@ -1,5 +1,6 @@
-/* Secrets come into parameters by reference: "env:NAME" and "file:NAME" are read here, on the worker. Who writes a program gets what it may refer to
- * (it can send it anywhere), so that is what somebody has put there for programs, and nothing else. */
+/* Resolves "env:NAME" and "file:NAME" references in connector parameters on the worker. A program can send any value
+ * that it can reference to an arbitrary server. Access is therefore limited to the variables and files that the
+ * administrator set aside for programs. */
 #include "worker/connector/connector.h"
 
 #include <fcntl.h>
@@ -14,7 +15,7 @@ static int param_from_environment(const char *variable, char **out, struct text_
 {
     const char *value = getenv(variable);
     if (!text_starts_with(text_of(variable), CONNECTOR_VARIABLE)) {
-        text_append_format(why, "env:%s is not read: only variables whose name begins with " CONNECTOR_VARIABLE " are", variable);
+        text_append_format(why, "cannot read env:%s: the variable name must start with " CONNECTOR_VARIABLE, variable);
         return ERR_FORBIDDEN;
     }
     if (value == NULL) {
@@ -24,7 +25,8 @@ static int param_from_environment(const char *variable, char **out, struct text_
     *out = mem_strdup(value);
     return 0;
 }
-/* Links count for where they lead: those of Kubernetes stay in the folder. What is outside looks like what is missing. NULL: no such file. */
+/* Resolves symbolic links, which Kubernetes uses inside secret volumes. Returns the allocated real path, or NULL if the
+ * file is missing or outside secrets_dir. The two failures are deliberately indistinguishable. */
 static char *resolve_inside(const char *secrets_dir, const char *path)
 {
     char *folder = realpath(secrets_dir, NULL), *file = realpath(path, NULL);
@@ -40,24 +42,25 @@ static int read_secret(const char *path, const char *name, char **out, struct te
     int rc = file_read(open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK), LIMIT_CONNECTOR_PARAM_BYTES_MAX + 2, &content, &cause);
     while (content.length > 0 && strchr("\r\n", content.data[content.length - 1]) != NULL) content.length--;
     if (rc == 0 && content.length > LIMIT_CONNECTOR_PARAM_BYTES_MAX) rc = ERR_TOO_BIG;
-    if (rc == ERR_TOO_BIG) text_append_format(why, "%s is longer than a parameter may be", name);
+    if (rc == ERR_TOO_BIG) text_append_format(why, "%s exceeds the maximum length of a parameter", name);
     else if (rc != 0) text_append_format(why, "cannot read %s: %s", name, text_builder_cstr(&cause));
     else *out = mem_strndup(content.data == NULL ? "" : content.data, content.length);
     return rc;
 }
-/* `is_path`: the parameter is the name of a file itself, such as ca_file. */
+/* If `is_path` is set, the result is the path of the file instead of its content, as ca_file requires. */
 static int param_from_file(const char *secrets_dir, const char *name, bool is_path, char **out, struct text_builder *why)
 {
     OWNED(text_builder) given = { 0 };
     if (secrets_dir == NULL || *secrets_dir == '\0') {
-        text_append_format(why, "file:%s is not read: start the worker with --secrets-dir, the folder of such files", name);
+        text_append_format(why, "cannot read file:%s: start the worker with --secrets-dir set to the directory that contains the file", name);
         return ERR_FORBIDDEN;
     }
     text_append_format(&given, "%s%s%s", name[0] == '/' ? "" : secrets_dir, name[0] == '/' ? "" : "/", name);
     char *path = resolve_inside(secrets_dir, text_builder_cstr(&given));
     int rc = path == NULL ? ERR_NOT_FOUND : 0;
     if (rc != 0) text_append_format(why, "there is no file %s in --secrets-dir", name);
-    else if (is_path) *out = text_builder_take(&given);             /* its links may lead to a renewed one tomorrow */
+    /* Keep the unresolved path, because rotating the secret may change the link target. */
+    else if (is_path) *out = text_builder_take(&given);
     else rc = read_secret(path, name, out, why);
     free(path);
     return rc;
@@ -72,7 +75,7 @@ int connector_params_add(struct connector_params *params, struct text name, stru
     } else if (text_starts_with(value, "file:")) {
         rc = param_from_file(secrets_dir, given + 5, connector_param_is_file(name), &resolved, why);
     } else if (connector_param_is_masked(value)) {
-        text_append_format(why, "%.*s was left out of the backup that the cluster was restored from: put the connector with it again", TEXT_ARGS(name));
+        text_append_format(why, "%.*s was omitted from the backup that the cluster was restored from; update the connector to set it again", TEXT_ARGS(name));
         rc = ERR_NOT_FOUND;
     } else {
         resolved = given;

@@ -1,3 +1,4 @@
+/* Implements TCP and TLS links on libuv, including the detection of dead peers. */
 #include "worker/connector/tcp_link.h"
 
 #include <netinet/in.h>
@@ -8,39 +9,39 @@
 #include "common/base/mem.h"
 #include "worker/connector/tcp_silence.h"
 
-#define READ_BYTES 65536u                /* one buffer a thread: what does not end in it is copied by its owner */
-#define OUT_KEPT_BYTES 65536u            /* a larger buffer is given back once it is empty */
-#define LOOKS 4u                         /* in silence_ms, and only while something is under way */
+#define READ_BYTES 65536u /* Size of the per-thread read buffer. Link owners must copy incomplete packets. */
+#define OUT_KEPT_BYTES 65536u /* A larger buffer is freed when it becomes empty. */
+#define LOOKS 4u /* Checks per silence_ms while data is in flight. */
 
 struct tcp_link {
     uv_tcp_t tcp;
     uv_connect_t connect;
     uv_getaddrinfo_t resolve;
     uv_write_t write;
-    uv_timer_t watch;                    /* for silence */
-    uv_timer_t acknowledge;              /* see link_acknowledge */
+    uv_timer_t watch; /* Detects an unresponsive peer. */
+    uv_timer_t acknowledge; /* See link_acknowledge. */
     uint64_t acknowledged_ms;
-    const struct tcp_link_events *events;    /* NULL: dropped */
+    const struct tcp_link_events *events; /* NULL after tcp_link_drop. */
     void *self;
     uint32_t silence_ms;
     struct tcp_silence silence;
     uint64_t written_ms;
-    struct tls *tls;                     /* NULL: plain */
-    struct bytes_buffer out;             /* gathered */
-    struct bytes_buffer wire;            /* TLS: encrypted */
-    struct bytes_buffer writing;         /* the kernel did not take it at once */
+    struct tls *tls; /* NULL for plain TCP. */
+    struct bytes_buffer out; /* Output for the next flush. */
+    struct bytes_buffer wire; /* Encrypted output. TLS only. */
+    struct bytes_buffer writing; /* Output owned by the pending uv_write. */
     bool is_writing;
     bool is_resolving;
     bool is_closed;
-    bool is_between;                     /* the handle is closing to try the next address */
+    bool is_between; /* The handle is being closed in order to try the next address. */
     bool is_reading;
     bool is_open;
     bool is_last_look;
     bool was_closed;
     bool is_ours;
-    bool has_written;                    /* since the last read */
-    struct addrinfo *found;              /* every address of the name; owned */
-    struct addrinfo *next;               /* the one to try after this */
+    bool has_written; /* Data was written since the last read. */
+    struct addrinfo *found; /* All resolved addresses. Owned. */
+    struct addrinfo *next; /* The address to try if the current one fails. */
 };
 
 static _Thread_local uint8_t read_buffer[READ_BYTES];
@@ -79,13 +80,14 @@ static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buffer)
     (void)suggested;
     *buffer = uv_buf_init((char *)read_buffer, READ_BYTES);
 }
-/* ---- TLS ----------------------------------------------------------------------------------------------------------------- */
+/* ---- TLS ---- */
 static const char *tls_reason(const struct tls *tls, int rc)
 {
-    if (rc == ERR_CLOSED) return "closed by the other side";
-    return tls_refusal(tls) != NULL ? tls_refusal(tls) : "TLS: the broker refused, or does not speak it";
+    if (rc == ERR_CLOSED) return "connection closed by peer";
+    return tls_refusal(tls) != NULL ? tls_refusal(tls) : "TLS: the peer refused the connection or does not support TLS";
 }
-/* Bytes of the broker, or none to begin with. Every event may drop the link; its memory stays until a later turn of the loop. */
+/* Feeds received bytes to TLS. Empty data starts the handshake. Any callback may drop the link, but its memory stays
+ * valid until a later loop iteration. */
 static void link_take_tls(struct tcp_link *link, struct bytes data)
 {
     OWNED(bytes_buffer) plain = { 0 };
@@ -97,24 +99,24 @@ static void link_take_tls(struct tcp_link *link, struct bytes data)
     if (link->events != NULL && plain.length > 0) link->events->on_bytes(link->self, bytes_buffer_view(&plain));
     if (link->events != NULL && rc != 0) link_end(link, tls_reason(link->tls, rc));
 }
-/* Of what is gathered and may go: a plain link sends it as it is. */
+/* Returns the buffer to write to the socket. On a TLS link, pending output is encrypted first. */
 static struct bytes_buffer *link_wire(struct tcp_link *link)
 {
     if (link->tls == NULL) return &link->out;
     if (link->out.length > 0 && tls_is_open(link->tls)) {
         int rc = tls_write(link->tls, bytes_buffer_view(&link->out), &link->wire);
         link->out.length = 0;
-        (void)rc;                        /* a broken session shows when it is read */
+        (void)rc; /* The next read reports a broken TLS session. */
     }
     return &link->wire;
 }
 
-/* ---- TCP ----------------------------------------------------------------------------------------------------------------- */
+/* ---- TCP ---- */
 static void link_broken(struct tcp_link *link, int error)
 {
     link->was_closed = error == UV_EOF || error == UV_ECONNRESET;
     if (link->tls != NULL && !tls_is_open(link->tls)) link_end(link, tls_reason(link->tls, ERR_PROTOCOL));
-    else link_end(link, error == UV_EOF ? "closed by the other side" : uv_strerror(error));
+    else link_end(link, error == UV_EOF ? "connection closed by peer" : uv_strerror(error));
 }
 static void link_set(const struct tcp_link *link, int level, int option, int value)
 {
@@ -131,9 +133,10 @@ static void on_acknowledge_timer(uv_timer_t *timer)
     struct tcp_link *link = container_of(timer, struct tcp_link, acknowledge);
     if (link->events != NULL && !link->has_written) link_acknowledge_now(link);
 }
-/* A broker that leaves Nagle's algorithm on (RFC 896, the default of mosquitto) sends the next small packet when this one is acknowledged,
- * and the kernel puts that off for 40 ms, to let it ride on an answer (RFC 1122, section 4.2.3.2). Where there was none it has to go by
- * itself, at once, but in a flood of packets only once a millisecond. The kernel forgets the option, so each time. */
+/* Sends a TCP ACK promptly if a read was not followed by a write. A broker that uses Nagle's algorithm (RFC 896, the
+ * Mosquitto default) sends its next small packet only after the ACK, which the kernel delays by 40 ms (RFC 1122,
+ * section 4.2.3.2). At most one ACK per millisecond is forced. TCP_QUICKACK is not permanent, so it must be set each
+ * time. */
 static void link_acknowledge(struct tcp_link *link)
 {
     if (link->events == NULL || link->has_written || link->is_ours) return;
@@ -160,8 +163,8 @@ static void link_read(struct tcp_link *link)
 }
 static void on_connected(uv_connect_t *request, int status);
 
-/* A host that is gone sends no FIN. The kernel notices without waking anybody: a SYN stays unanswered (RFC 5482 for the time-out), and when
- * nothing is under way it probes each second (RFC 9293 section 3.8.4). */
+/* Configures the kernel to detect a dead host, which sends no FIN. The user timeout (RFC 5482) covers the handshake,
+ * and keepalive probes (RFC 9293, section 3.8.4) cover an idle connection. */
 static void link_watch_silence(const struct tcp_link *link)
 {
     int timeout_ms = (int)link->silence_ms, probe_s = timeout_ms < 6000 ? 1 : timeout_ms / 3000, probes = (timeout_ms - 1) / (probe_s * 1000);
@@ -172,8 +175,9 @@ static void link_watch_silence(const struct tcp_link *link)
     link_set(link, IPPROTO_TCP, TCP_KEEPCNT, probes > 0 ? probes : 1);
     link_set(link, IPPROTO_TCP, TCP_USER_TIMEOUT, timeout_ms);
 }
-/* For what is under way. The kernel's time-out counts from the first repetition and is looked at when one is due, later and later (RFC 6298
- * section 5), and it would end the connection of a host that lives and keeps its window closed. */
+/* Detects a dead host while data is in flight. TCP_USER_TIMEOUT is unsuitable here. It starts at the first
+ * retransmission and is checked only at growing intervals (RFC 6298, section 5). It would also disconnect a live host
+ * whose receive window stays closed. */
 static void on_watch(uv_timer_t *timer)
 {
     struct tcp_link *link = container_of(timer, struct tcp_link, watch);
@@ -189,7 +193,8 @@ static void on_watch(uv_timer_t *timer)
         return;
     }
     link->is_last_look = is_over;
-    if (is_over) wait_ms = 1;            /* this process may have stood still, with bytes in the socket: timers come before reads */
+    /* Read once more before failing. After a process stall, timers run before pending data is read. */
+    if (is_over) wait_ms = 1;
     else if (over_ms > now_ms && over_ms - now_ms < wait_ms) wait_ms = over_ms - now_ms;
     (void)uv_timer_start(timer, on_watch, wait_ms, 0);
 }
@@ -207,7 +212,7 @@ static int link_connect(struct tcp_link *link, const struct sockaddr *address)
     if (rc == 0) link_watch_silence(link);
     return rc;
 }
-/* A handle whose connect failed cannot be used again: it is closed and made anew for the next address. */
+/* A handle cannot be reused after a failed connect, so reinitialize it for the next address. */
 static void on_closed_for_next(uv_handle_t *handle)
 {
     struct tcp_link *link = container_of((uv_tcp_t *)handle, struct tcp_link, tcp);
@@ -240,7 +245,7 @@ static void on_connected(uv_connect_t *request, int status)
         return;
     }
     link->is_open = true;
-    link_set(link, IPPROTO_TCP, TCP_USER_TIMEOUT, 0);    /* on_watch takes over */
+    link_set(link, IPPROTO_TCP, TCP_USER_TIMEOUT, 0); /* From here on, on_watch detects timeouts. */
     (void)uv_tcp_nodelay(&link->tcp, 1);
     link_read(link);
     if (link->tls != NULL) link_take_tls(link, bytes_of("", 0));
@@ -258,7 +263,7 @@ static void on_resolved(uv_getaddrinfo_t *request, int status, struct addrinfo *
     if (status != 0) link_end(link, uv_strerror(status));
     link_free_when_done(link);
 }
-/* A numeric address needs no resolver: failover should not wait for a thread. */
+/* Connects to a numeric address directly, so that a failover does not wait for the resolver's thread pool. */
 static bool link_connect_numeric(struct tcp_link *link, const char *host, uint16_t port)
 {
     struct sockaddr_in v4;
@@ -298,7 +303,7 @@ struct tcp_link *tcp_link_open(uv_loop_t *loop, const struct tcp_link_target *ta
     if (link_connect_numeric(link, target->host, target->port)) return link;
     (void)snprintf(service, sizeof service, "%u", target->port);
     link->is_resolving = uv_getaddrinfo(loop, &link->resolve, on_resolved, target->host, service, &hints) == 0;
-    INVARIANT(link->is_resolving);       /* fails only for arguments that are wrong or memory that is out */
+    INVARIANT(link->is_resolving); /* uv_getaddrinfo fails only on invalid arguments or when out of memory. */
     return link;
 }
 
@@ -326,7 +331,8 @@ static void on_written(uv_write_t *request, int status)
     link->writing.length = 0;
     if (link->events == NULL) return;
     link->was_closed = status == UV_EPIPE || status == UV_ECONNRESET;
-    if (link->was_closed && link->is_reading) return;    /* the last words of the broker may lie unread: the reading side ends it behind them */
+    /* Let the read side end the link, after it has delivered the broker's last packets. */
+    if (link->was_closed && link->is_reading) return;
     if (status != 0) {
         link_end(link, uv_strerror(status));
         return;
@@ -334,7 +340,7 @@ static void on_written(uv_write_t *request, int status)
     tcp_link_flush(link);
     if (link->events != NULL && link->events->on_drained != NULL && tcp_link_unsent_bytes(link) == 0) link->events->on_drained(link->self);
 }
-/* What the kernel takes now costs one call and no copy; the rest changes buffers with `writing`. */
+/* Tries a direct write first. Any remainder is swapped into `writing` and written asynchronously. */
 void tcp_link_flush(struct tcp_link *link)
 {
     if (link->is_writing || !link->is_open) return;
@@ -353,7 +359,7 @@ void tcp_link_flush(struct tcp_link *link)
     *wire = empty;
     piece = uv_buf_init((char *)link->writing.data, (unsigned)link->writing.length);
     link->is_writing = uv_write(&link->write, (uv_stream_t *)&link->tcp, &piece, 1, on_written) == 0;
-    if (!link->is_writing) link->writing.length = 0;     /* the socket is broken: the reading side says so */
+    if (!link->is_writing) link->writing.length = 0; /* The read side reports the broken socket. */
 }
 
 void tcp_link_pause(struct tcp_link *link)

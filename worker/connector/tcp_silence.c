@@ -1,9 +1,11 @@
-/* Only acknowledged bytes count: one way of a network may be cut while the other still brings what that host repeats. While its window is
- * closed nothing is sent that it could acknowledge: then it is silent when it leaves the kernel's questions for room unanswered; one of
- * them it may (net.ipv4.tcp_invalid_ratelimit). */
+/* Detects an unresponsive peer from TCP_INFO. Only acknowledged bytes count as progress, because the peer's
+ * retransmissions still arrive during a one-way partition.
+ *
+ * While the peer's receive window is closed, unanswered window probes count instead. One missed probe is tolerated
+ * because of net.ipv4.tcp_invalid_ratelimit. */
 #include "worker/connector/tcp_silence.h"
 
-#include <linux/tcp.h>                   /* netinet/tcp.h ends before tcpi_bytes_acked and excludes this one, so where uv.h is this cannot be */
+#include <linux/tcp.h> /* Needed for tcpi_bytes_acked. Conflicts with netinet/tcp.h, so do not include uv.h here. */
 #include <netinet/in.h>
 #include <sys/socket.h>
 

@@ -1,14 +1,14 @@
-/* Does the other host acknowledge what we sent? Asks the kernel, which knows: one call a look, and none between. */
+/* Detects a peer that has stopped acknowledging TCP segments. Each check costs one TCP_INFO query. */
 #pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
 
-struct tcp_silence {                     /* zeroed: nothing was looked at */
+struct tcp_silence { /* Zero-initialize before the first check. */
     uint64_t acked_bytes;
-    uint64_t since_ms;                   /* nothing was acknowledged since, and what waits for it was sent no later; 0: nothing waits */
-    bool is_under_way;                   /* something waits for that, or to be sent: look again */
-    bool was_repeated;                   /* in vain; before that it may just take its time */
+    uint64_t since_ms; /* Start of the current wait for an acknowledgement, or 0 if none is expected. */
+    bool is_under_way; /* Data is unsent or unacknowledged, so another check is needed. */
+    bool was_repeated; /* The kernel has retransmitted without success. Until then, the peer may just be slow. */
 };
-/* written_ms: when bytes were last given to the kernel. now_ms: of the same clock. */
+/* Updates *silence from the socket. written_ms is the time of the last write, on the same clock as now_ms. */
 void tcp_silence_look(struct tcp_silence *silence, int fd, uint64_t written_ms, uint64_t now_ms);

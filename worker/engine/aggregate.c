@@ -1,3 +1,4 @@
+/* Accumulates, merges and evaluates window aggregates. See aggregate.h for the record model. */
 #include "worker/engine/aggregate.h"
 
 #include <math.h>
@@ -7,35 +8,38 @@
 #include "worker/engine/sort.h"
 #include "worker/engine/top.h"
 
-/* What is remembered of one argument. Several aggregates of it share a part: avg(t) and sum(t), stddev(t). */
+/* A part is one accumulator for one argument. Aggregates share parts. For example, sum(t), avg(t) and stddev(t) all use
+ * the same PART_SUM. */
 enum part_kind { PART_COUNT, PART_SUM, PART_SQUARES, PART_MIN, PART_MAX, PART_FIRST, PART_LAST, PART_EMA, PART_TOP };
 struct part {
     enum part_kind kind;
     uint32_t argument;
-    uint32_t shown;           /* top: another argument, or PROGRAM_NONE */
-    double number;            /* n of ema and top */
-    uint32_t value;           /* first of its values in the record; of a sum: the limbs of its wide form, once it needs that; of top: a struct top */
-    uint32_t bytes;           /* where its bytes begin, from the beginning of the record */
+    uint32_t shown; /* The argument that top() outputs, or PROGRAM_NONE. */
+    double number; /* The parameter n of ema() and top(). */
+    /* Index of the part's first retained value in the record. A sum stores its wide form there, if it needs one.
+     * PART_TOP stores a struct top there. */
+    uint32_t value;
+    uint32_t bytes; /* Offset of the part's raw bytes from the start of the record. */
 };
 struct aggregates {
     const struct program_window *window;
     struct part *parts;
     uint32_t parts_count;
-    uint32_t *part_of;        /* by aggregate; PROGRAM_NONE: it has none */
-    uint32_t *kept;           /* arguments whose values are kept */
+    uint32_t *part_of; /* Index of each aggregate's part, or PROGRAM_NONE. */
+    uint32_t *kept; /* Indexes of the arguments whose values are buffered. */
     uint32_t kept_count;
     struct store_record record;
-    uint32_t count_at;        /* behind the values */
-    struct held *merged;      /* a record for aggregates_merged */
+    uint32_t count_at; /* Byte offset of the event count, which follows the retained values. */
+    struct held *merged; /* Scratch record for aggregates_merged(). */
 };
-#define COUNT_BYTES 8u        /* a record begins with the number of its events */
-/* Beside the count of what a sum adds up: */
+#define COUNT_BYTES 8u /* The raw bytes of a record start with the event count. */
+/* The first word of a sum holds the number of terms and the following flags. */
 #define HAS_FLOATS (UINT64_C(1) << 63)
-#define IS_OF_DURATIONS (UINT64_C(1) << 62)                 /* so far there was no number */
-#define HAS_SEEN_TIMES (UINT64_C(1) << 61)                  /* timestamps have no sum: of them alone it is null, not 0 */
+#define IS_OF_DURATIONS (UINT64_C(1) << 62) /* Only durations have been added so far. */
+#define HAS_SEEN_TIMES (UINT64_C(1) << 61) /* A timestamp was seen. The sum of timestamps alone is null, not 0. */
 #define SUM_COUNT (HAS_SEEN_TIMES - 1)
 
-/* ---- life ---- */
+/* ---- Creation and record layout ---- */
 static uint32_t part_bytes(enum part_kind kind)
 {
     switch (kind) {
@@ -74,7 +78,8 @@ static bool needs_values(const struct program_window *window, const struct progr
 #include "common/vpl/aggregates.def"
 #undef X
     };
-    if (aggregate->kind == AGGREGATE_EMA) return window->slide > 0;            /* it goes by the order of all events: no panes */
+    /* An EMA depends on the order of all events, so it cannot be merged from panes. */
+    if (aggregate->kind == AGGREGATE_EMA) return window->slide > 0;
     return keeps[aggregate->kind] && !(aggregate->kind == AGGREGATE_TOP && aggregate->number <= TOP_LISTED_MAX);
 }
 static uint32_t parts_of(struct aggregates *a, const struct program_aggregate *aggregate)
@@ -138,14 +143,15 @@ struct store_record aggregates_record(const struct aggregates *a) { return a->re
 uint32_t aggregates_kept_count(const struct aggregates *a) { return a->kept_count; }
 uint32_t aggregates_kept(const struct aggregates *a, uint32_t i) { return a->kept[i]; }
 
-static uint64_t *numbers_at(const struct held *record, uint32_t at) { return (uint64_t *)((uintptr_t)record + at); }    /* a record is ours to change */
+/* Casting away const is safe because records are always in writable memory. */
+static uint64_t *numbers_at(const struct held *record, uint32_t at) { return (uint64_t *)((uintptr_t)record + at); }
 uint64_t aggregates_count(const struct aggregates *a, const struct held *record) { return *numbers_at(record, a->count_at); }
 
-/* ---- sums: short until a number does not fit ---- */
+/* ---- Sums in short and wide form ---- */
 #define WIDE_BYTES (EXACT_WIDE_LIMBS * sizeof(uint64_t))
 
 struct sum {
-    enum exact_form form;     /* that it has now */
+    enum exact_form form;
     uint64_t limbs[EXACT_WIDE_LIMBS];
 };
 static enum exact_form short_form(const struct part *part) { return part->kind == PART_SUM ? EXACT_SUM : EXACT_SQUARES; }
@@ -191,13 +197,15 @@ __attribute__((noinline)) static void merge_wide(const struct part *part, struct
     sum_store_wide(part, pool, record, work, &sum);
 }
 
-static inline bool is_plain_sum(const struct part *part, const struct held *record)      /* short, and not of durations */
+/* Returns true if the sum is in short form and is not a sum of durations. */
+static inline bool is_plain_sum(const struct part *part, const struct held *record)
 {
     return record[part->value].kind == VALUE_NULL && (*numbers_at(record, part->bytes) & IS_OF_DURATIONS) == 0;
 }
 static inline uint64_t merged_counts(uint64_t a, uint64_t b) { return ((a & SUM_COUNT) + (b & SUM_COUNT)) | ((a | b) & ~SUM_COUNT); }
 
-/* Numbers displace durations: those are added up only where there is no number. */
+/* Returns true if `sum` describes a sum of durations and `by` a sum of numbers. Numbers take precedence, so the
+ * durations are then discarded. */
 static bool is_displaced(uint64_t sum, uint64_t by) { return (sum & IS_OF_DURATIONS) != 0 && (by & SUM_COUNT) > 0 && (by & IS_OF_DURATIONS) == 0; }
 static void sum_clear(const struct part *part, struct pool *pool, struct held *record)
 {
@@ -205,27 +213,31 @@ static void sum_clear(const struct part *part, struct pool *pool, struct held *r
     memset(numbers_at(record, part->bytes), 0, part_bytes(PART_SUM));
 }
 
-/* ---- one more event ---- */
-/* The least or greatest of the first kind that there is (value_rank); the first on a tie. */
+/* ---- Adding an event ---- */
+/* Returns true if `v` is the new minimum or maximum. If the types differ, the higher value_rank() wins. On a tie, the
+ * earlier value wins. */
 static inline bool is_better(const struct part *part, const struct held *best, struct work *work, struct value v)
 {
     uint32_t rank = value_rank(v.kind), best_rank = value_rank(best->kind);
     if (rank != best_rank || rank == 0) return rank > best_rank;
     return value_compare(v, held_get(best, work)) == (part->kind == PART_MIN ? VALUE_BELOW : VALUE_ABOVE);
 }
-/* The same of a float and a float or nothing, without a branch that the processor cannot guess. False: the best is something else. */
+/* Fast path that updates a minimum or maximum with a float, without unpredictable branches. Returns false if the
+ * current value is neither a float nor null. */
 static inline bool keep_better(const struct part *part, struct held *best, double x)
 {
     static const double none[] = { [VALUE_NULL] = INFINITY, [VALUE_FLOAT] = 0 };
     if ((1u << best->kind & (1u << VALUE_NULL | 1u << VALUE_FLOAT)) == 0) return false;
-    double so_far = best->number - (part->kind == PART_MIN ? 0 - none[best->kind] : none[best->kind]);        /* of null it is 0 */
+    /* best->number is 0 for null, which makes the result positive or negative infinity. */
+    double so_far = best->number - (part->kind == PART_MIN ? 0 - none[best->kind] : none[best->kind]);
     if (part->kind == PART_MIN) best->number = x < so_far ? x : so_far;
     else best->number = x > so_far ? x : so_far;
     best->kind = VALUE_FLOAT;
     return true;
 }
 static inline bool is_extreme(const struct part *part) { return part->kind == PART_MIN || part->kind == PART_MAX; }
-static void add_ema(double *ema, double n, struct value v) /* { is there one, y } */
+/* Updates an exponential moving average. ema[0] is 1 once a value has been added, and ema[1] is the average. */
+static void add_ema(double *ema, double n, struct value v)
 {
     if (!value_is_number(v)) return;
     double x = value_as_double(v);
@@ -269,7 +281,8 @@ __attribute__((noinline)) static void add_to_part(const struct part *part, struc
         return;
     }
 }
-/* Most values are floats, and most sums short ones of numbers. False: add_to_part has to do it. */
+/* Fast path that adds a float to a minimum, a maximum or a short sum. Returns false if the caller must use
+ * add_to_part(). */
 static inline bool add_float(const struct part *part, struct held *record, double x)
 {
     if (is_extreme(part)) return keep_better(part, &record[part->value], x);
@@ -287,7 +300,7 @@ void aggregates_add(const struct aggregates *a, struct pool *pool, struct held *
     }
 }
 
-/* ---- records ---- */
+/* ---- Merging and validating records ---- */
 __attribute__((noinline)) static void merge_part(const struct part *part, struct pool *pool, struct held *record, struct work *work,
                                                  const struct held *later, bool is_first)
 {
@@ -312,12 +325,12 @@ __attribute__((noinline)) static void merge_part(const struct part *part, struct
     case PART_TOP:
         top_merge(pool, (void *)own, (uint32_t)part->number, work, (const void *)other);
         return;
-    case PART_EMA: UNREACHABLE();                           /* see needs_values */
+    case PART_EMA: UNREACHABLE(); /* Sliding windows have no EMA part. See needs_values(). */
     }
     bool are_short = own->kind == VALUE_NULL && other->kind == VALUE_NULL;
     if (!are_short || !exact_merge(short_form(part), short_limbs(part, record), short_limbs(part, later))) merge_wide(part, pool, record, work, later);
 }
-/* As add_float. */
+/* Fast path that merges short sums and float minima or maxima. Returns false if the caller must use merge_part(). */
 static inline bool merge_plain(const struct part *part, struct held *record, const struct held *later)
 {
     if (is_extreme(part)) return later[part->value].kind == VALUE_FLOAT && keep_better(part, &record[part->value], later[part->value].number);
@@ -350,7 +363,8 @@ void aggregates_clear(const struct aggregates *a, struct pool *pool, struct held
     memset(record, 0, a->count_at + a->record.bytes);
 }
 
-/* The wide form has room for far more numbers than anybody has seen: so their sum stays far from its ends, and so do those of many panes. */
+/* Limit for the top limb of a restored wide sum. Real sums stay far below it. The headroom ensures that merging many
+ * panes cannot overflow. */
 #define WIDE_TOP_MAX (INT64_C(1) << 40)
 static bool is_sum_good(const struct held *wide)
 {
@@ -374,7 +388,7 @@ bool aggregates_are_good(const struct aggregates *a, const struct held *record)
     return true;
 }
 
-/* ---- results of records ---- */
+/* ---- Results computed from records ---- */
 static struct value sum_result(const struct sum *sum, uint64_t numbers)
 {
     int64_t whole;
@@ -404,7 +418,8 @@ __attribute__((noinline)) static struct value spread_result(const struct aggrega
 __attribute__((noinline)) static struct value part_result(const struct aggregates *a, enum aggregate kind, const struct part *part,
                                                           const struct held *record, struct work *work)
 {
-    uint64_t *numbers = numbers_at(record, part->bytes);                    /* not every part has any */
+    /* Not dereferenced here because some parts have no raw bytes. */
+    uint64_t *numbers = numbers_at(record, part->bytes);
     struct sum sum;
     switch (part->kind) {
     case PART_COUNT: return value_int((int64_t)*numbers);
@@ -420,9 +435,10 @@ __attribute__((noinline)) static struct value part_result(const struct aggregate
     UNREACHABLE();
 }
 
-/* ---- results of values ---- */
+/* ---- Results computed from buffered values ---- */
 static bool is_less(const void *a, const void *b) { return *(const double *)a < *(const double *)b; }
-/* The mean is rounded once: of 0.2 and 3 it is 1.6. */
+/* Interpolates linearly between a and b. The midpoint is rounded only once, so the median of 0.2 and 3 is exactly
+ * 1.6. */
 static double between(double a, double b, double part)
 {
     if (part < 0.5 || part > 0.5) return a + part * (b - a);
@@ -452,7 +468,8 @@ static struct value collect(struct work *work, const struct value *column, uint3
     uint64_t n = 0;
     for (uint64_t i = 0; items != NULL && i < count; i++)
         if (column[i * stride].kind != VALUE_NULL) items[n++] = column[i * stride];
-    uint64_t dropped = n > LIMIT_EXPRESSION_ELEMENTS_MAX ? n - LIMIT_EXPRESSION_ELEMENTS_MAX : 0;      /* the oldest, as from a full window */
+    /* Drop the oldest values, as a full window does. */
+    uint64_t dropped = n > LIMIT_EXPRESSION_ELEMENTS_MAX ? n - LIMIT_EXPRESSION_ELEMENTS_MAX : 0;
     if (dropped > 0) work_fault(work, "a list has too many elements");
     return n == 0 ? value_null() : value_array(items + dropped, n - dropped);
 }
@@ -462,10 +479,11 @@ static struct value ema(const struct value *column, uint32_t stride, uint64_t co
     for (uint64_t i = 0; i < count; i++) add_ema(state, n, column[i * stride]);
     return ema_result(state);
 }
-/* Sorted, equal values stand side by side: unlike a table, that takes the same time whatever values a device sends. */
+/* count_distinct() sorts these entries so that equal values become adjacent. Unlike a hash table, sorting cannot be
+ * slowed down by crafted input. */
 struct seen {
-    uint64_t hash;            /* mostly it decides */
-    size_t at, length;        /* of its key */
+    uint64_t hash; /* Compared first, which avoids most key comparisons. */
+    size_t at, length; /* Position of the encoded value in `keys`. */
     const struct bytes_buffer *keys;
 };
 static struct text key_seen(const struct seen *seen) { return text_slice((const char *)seen->keys->data + seen->at, seen->length); }

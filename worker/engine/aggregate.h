@@ -1,36 +1,45 @@
-/* The aggregates of a window (docs/vpl.md 7.3), as a record of a store: what has to be remembered of the events so far, and how two such records
- * become one. So a sliding window needs no events, only a record for each of its panes. Sums are exact, so it does not matter how the
- * events were divided. Some aggregates are computed from the values themselves, which the caller keeps. */
+/* Incremental aggregates for windows.
+ *
+ * A record holds the partial aggregates of a set of events, and two records can be merged. A sliding window therefore
+ * stores one record per pane instead of its events. Sums are exact, so the result does not depend on how the events
+ * were split across records.
+ *
+ * Some aggregates, such as median, need the individual values. The caller buffers those values. The caller also owns
+ * the records. Use these functions only on the pipeline's thread. */
 #pragma once
 
 #include "worker/engine/store.h"
 #include "worker/engine/vm.h"
 
 struct aggregates;
-/* Borrows the program. The caller owns the result. */
+/* Computes the record layout for `window`, which is borrowed. Free the result with aggregates_free(). */
 struct aggregates *aggregates_create(const struct program_window *window);
 void aggregates_free(struct aggregates *aggregates);
-struct store_record aggregates_record(const struct aggregates *aggregates);    /* zeroed: no events */
-/* Some aggregates need values of the events: of so many arguments, of which the i-th is this one. */
+/* Returns the layout of a record. A zeroed record contains no events. */
+struct store_record aggregates_record(const struct aggregates *aggregates);
+/* The caller must buffer the values of some arguments. These functions return the number of such arguments and the
+ * argument index of the i-th one. */
 uint32_t aggregates_kept_count(const struct aggregates *aggregates);
 uint32_t aggregates_kept(const struct aggregates *aggregates, uint32_t i);
 
-/* Read from bytes that somebody else wrote: can it be a record? */
+/* Returns true if a record that was read from a snapshot is well formed. */
 bool aggregates_are_good(const struct aggregates *aggregates, const struct held *record);
 
-uint64_t aggregates_count(const struct aggregates *aggregates, const struct held *record);      /* events in it */
-/* One more event: `values` of the arguments. */
+/* Returns the number of events in the record. */
+uint64_t aggregates_count(const struct aggregates *aggregates, const struct held *record);
+/* Adds one event to the record. `values` has one value per window argument. */
 void aggregates_add(const struct aggregates *aggregates, struct pool *pool, struct held *record, struct work *work, const struct value *values);
-/* `later` came after what is in `record`; it stays as it is. */
+/* Merges `later` into `record`. The events in `later` must be newer than those in `record`. */
 void aggregates_merge(const struct aggregates *aggregates, struct pool *pool, struct held *record, struct work *work, const struct held *later);
-/* The same into a record of `aggregates`, which has only one: it is valid until aggregates_release_merged, which must follow. */
+/* Merges `first` and `later` into the single scratch record of `aggregates` and returns that record. The caller must
+ * release it with aggregates_release_merged(). */
 const struct held *aggregates_merged(const struct aggregates *aggregates, struct pool *pool, const struct held *first, struct work *work,
                                      const struct held *later);
 void aggregates_release_merged(const struct aggregates *aggregates, struct pool *pool);
 void aggregates_clear(const struct aggregates *aggregates, struct pool *pool, struct held *record);
-struct aggregate_rows {       /* the kept arguments of events, row after row; zeroed if there are none */
+struct aggregate_rows { /* Buffered argument values, one row per event. Zeroed if nothing is buffered. */
     const struct value *values;
     uint64_t count;
 };
-/* One value for each aggregate. */
+/* Writes one value per aggregate to `results`. */
 void aggregates_results(const struct aggregates *aggregates, const struct held *record, struct work *work, struct aggregate_rows rows, struct value *results);

@@ -1,10 +1,13 @@
-/* A part of an expression is a range of its code that leaves one value: run alone, up to a RETURN set behind it in a copy of the code, it
- * gives the value of that part. From the whole inwards, as long as a part of the part is null too. */
+/* Finds the innermost null subexpression of a global's initializer.
+ *
+ * A subexpression ("part") is a range of instructions that pushes one value. It is evaluated in isolation by placing an
+ * OP_RETURN after it in a copy of the code. The search starts with the whole expression and descends as long as a
+ * nested part is also null. */
 #include "worker/engine/blame.h"
 
 #include "common/base/mem.h"
 
-#define STEPS_MAX 100000u                /* for one search */
+#define STEPS_MAX 100000u /* Step budget for one search. */
 
 static bool is_null_part(struct vm *vm, struct instruction *code, const struct program_part *part, uint32_t stack_max)
 {
@@ -14,7 +17,7 @@ static bool is_null_part(struct vm *vm, struct instruction *code, const struct p
     code[part->start + part->count] = behind;
     return value_is_null(value);
 }
-/* Parts come in the order of their ends: those of a part in front of it. */
+/* Returns the innermost null part. Parts are stored in post-order, so nested parts precede their parent. */
 static const struct program_part *innermost(struct vm *vm, struct instruction *code, const struct program_load *load)
 {
     const struct program_part *found = &load->parts[load->parts_count - 1];
@@ -35,14 +38,14 @@ static void append_part(const struct program *program, const struct program_part
     if (last->opcode == OP_BUILTIN) name = text_of(builtin_name((enum builtin)last->a));
     if (last->opcode == OP_CALL) name = program->functions[last->a].name;
     if (last->opcode == OP_GLOBAL) name = program->globals[last->a].name;
-    text_append_format(out, "`%.*s` at %u:%u gives null", TEXT_ARGS(name), part->line, part->column);
+    text_append_format(out, "`%.*s` at %u:%u evaluates to null", TEXT_ARGS(name), part->line, part->column);
 }
 void blame_append(struct vm *vm, const struct program_load *load, struct text_builder *out)
 {
     const struct program *program = vm->program;
     uint64_t steps_left = vm->work.steps_left;
     if (steps_left == 0 || load->parts_count == 0) {
-        text_append_cstr(out, "the globals take too much work");
+        text_append_cstr(out, "evaluating the globals exceeded the step limit");
         return;
     }
     struct instruction *code = mem_alloc(program->instructions_count * sizeof *code);

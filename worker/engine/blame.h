@@ -1,7 +1,8 @@
-/* Why has a global no value? Names the part of its expression that gives null first, for the hint of E042. */
+/* Finds the subexpression that made a global variable null. The result is the hint of diagnostic E042. */
 #pragma once
 
 #include "worker/engine/vm.h"
 
-/* Appends "`sqrt` at 2:9 gives null" for a load whose code has just given null; where finding it takes too long, the whole expression. */
+/* Appends a hint such as "`sqrt` at 2:9 evaluates to null". Call this right after `load` has evaluated to null. If the
+ * search exceeds its step limit, the hint names the whole expression. */
 void blame_append(struct vm *vm, const struct program_load *load, struct text_builder *out);

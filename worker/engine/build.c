@@ -1,27 +1,28 @@
+/* Builds output events from the field lists of select, emit and window operators. */
 #include "worker/engine/build.h"
 
 #include "common/base/mem.h"
 #include "common/json/number.h"
 
-#define FIELDS_PER_STEP 8u    /* whose names are compared */
+#define FIELDS_PER_STEP 8u /* Number of field name comparisons that cost one step. */
 
 struct item {
-    struct text name;         /* in its frame, as event_form wants it */
+    struct text name; /* Points into the JSON fragment ,"name": as struct event_template requires. */
     const struct program_code *code;
-    uint32_t path;            /* as in program_item */
-    uint32_t field;           /* of a path that is only a field of the message; else PROGRAM_NONE */
-    uint32_t given;           /* of code that only hands on a given value: which; else PROGRAM_NONE */
+    uint32_t path; /* Index of the path if the expression is a plain path, otherwise PROGRAM_NONE. */
+    uint32_t field; /* Index of the field if the path is a top-level field, otherwise PROGRAM_NONE. */
+    uint32_t given; /* Index into vm->given if the expression only reads that value, otherwise PROGRAM_NONE. */
 };
 
 struct build {
     const struct program_operator *op;
     struct event_form form;
-    bool has_form;            /* no item stands for one of the two members that every built event has */
-    struct arena arena;       /* owns the texts */
+    bool has_form; /* The template is usable. False for `*` and if an item is named event_type or timestamp. */
+    struct arena arena; /* Owns the prepared JSON fragments. */
     struct item items[];
 };
 
-/* ---- life ---- */
+/* ---- Creation and destruction ---- */
 static struct text keep_padded(struct build *build, const struct text_builder *from)
 {
     size_t blocks = from->length / EVENT_TEXT_BLOCK + 1;
@@ -42,7 +43,8 @@ static void init_items(struct build *build, const struct program *program)
     for (uint32_t i = 0; i < build->op->items_count; i++) {
         const struct program_item *item = &build->op->items[i];
         text_builder_clear(&frame);
-        text_append_format(&frame, ",\"%.*s\":", TEXT_ARGS(item->name));   /* an identifier: nothing to escape */
+        /* The name is an identifier, so it needs no escaping. */
+        text_append_format(&frame, ",\"%.*s\":", TEXT_ARGS(item->name));
         bool is_field = item->path != PROGRAM_NONE && program->paths[item->path].segments_count == 1;
         build->items[i] = (struct item){ .name = text_slice(keep_padded(build, &frame).data + 2, item->name.length), .code = &item->code,
                                          .path = item->path, .field = is_field ? program->paths[item->path].field : PROGRAM_NONE,
@@ -75,7 +77,7 @@ void build_free(struct build *build)
     free(build);
 }
 
-/* ---- one event ---- */
+/* ---- Building an event ---- */
 static inline struct value item_value(struct vm *vm, const struct item *item)
 {
     const struct event *event = vm->event;
@@ -116,7 +118,8 @@ static void remove_field(struct value_member *fields, uint32_t *count, uint32_t 
     memmove(&fields[at], &fields[at + 1], (*count - at) * sizeof *fields);
 }
 
-/* Of `emit(*, x: e)`: a field of that name gets the new value in its place, or is left out with null. */
+/* Applies the named items of `emit(*, x: e)`. An item replaces an existing field of the same name in place. A null
+ * value removes the field. */
 static bool add_items(const struct build *build, struct vm *vm, struct event *made)
 {
     uint32_t count = made->fields_count, items_count = build->op->items_count;
@@ -141,7 +144,7 @@ static bool add_items(const struct build *build, struct vm *vm, struct event *ma
     return true;
 }
 
-/* Of `emit(*)`. */
+/* Implements `emit(*)`, which copies all fields of the current event. */
 __attribute__((noinline)) static bool run_all(const struct build *build, struct vm *vm, struct event *built)
 {
     const struct event *event = vm->event;

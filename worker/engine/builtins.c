@@ -1,3 +1,4 @@
+/* Dispatch table of the built-in functions, and the functions for types, time, topics and printing. */
 #include "worker/engine/builtins.h"
 
 BUILTIN(BUILTIN_TYPE_OF)
@@ -31,7 +32,7 @@ BUILTIN(BUILTIN_EVENT_TIME)
     return vm->event == NULL ? value_null() : value_timestamp(vm->event->time_ms);
 }
 
-/* The n-th level, from 0; from the end if n is negative. */
+/* Returns level n of the topic, counting from 0. A negative n counts from the end. */
 static struct value topic_level(struct text topic, int64_t n)
 {
     int64_t levels = 1;
@@ -58,7 +59,7 @@ BUILTIN(BUILTIN_PRINT)
     return value_null();
 }
 
-/* if_null(a, b) is coalesce(a, b); prev() becomes what OP_GIVEN reads, nobody calls it. */
+/* if_null(a, b) is an alias for coalesce(a, b). prev() is compiled to a separate operator, so it is never called. */
 BUILTIN(BUILTIN_IF_NULL) { return run_BUILTIN_COALESCE(vm, args, count); }
 BUILTIN(BUILTIN_PREV) { UNREACHABLE(); }
 

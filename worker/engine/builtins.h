@@ -1,5 +1,7 @@
-/* The built-in functions of VPL (docs/vpl.md, section 4): one BUILTIN(name) { ... } for each of builtins.def, in the builtins_*.c that it belongs to.
- * A null or unsuitable argument gives null. The front end has checked the number of arguments. */
+/* Declares the built-in functions of VPL. Each entry of builtins.def is implemented as BUILTIN(name) { ... } in one of
+ * the builtins source files.
+ *
+ * A null or unsuitable argument generally yields null. The compiler has already checked the number of arguments. */
 #pragma once
 
 #include "worker/engine/vm.h"

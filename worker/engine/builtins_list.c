@@ -1,7 +1,8 @@
+/* Built-in functions for arrays and maps. */
 #include "worker/engine/builtins.h"
 #include "worker/engine/sort.h"
 
-/* A new array of `count` values, to be filled; NULL if it may not be made. */
+/* Allocates `count` uninitialized elements. Returns NULL if that would exceed the element limit or the budget. */
 static struct value *new_items(struct vm *vm, uint64_t count)
 {
     if (count > LIMIT_EXPRESSION_ELEMENTS_MAX) return NULL;
@@ -92,7 +93,8 @@ BUILTIN(BUILTIN_REVERSE)
     return array_or_null(reversed, length);
 }
 
-/* ---- unique: a hash table of places in the result ---- */
+/* ---- unique() ---- */
+/* Looks up `v` in a hash table of indexes into the result array. Inserts it and returns true if it is absent. */
 static bool is_new(struct vm *vm, uint32_t *slots, uint32_t mask, const struct value *kept, uint32_t kept_count, struct value v)
 {
     uint64_t hash = value_hash(&vm->work, v);
@@ -156,10 +158,11 @@ BUILTIN(BUILTIN_ZIP)
     return value_array(pairs, length);
 }
 
-/* ---- sort ---- */
+/* ---- sort() and range() ---- */
 static bool is_below(const void *a, const void *b) { return value_compare(*(const struct value *)a, *(const struct value *)b) == VALUE_BELOW; }
 
-/* Numbers only or strings only; charged for what comparing them all some fourteen times will cost. */
+/* Returns true if the elements are all numbers or all strings. Also charges for the sort, assuming 14 comparisons per
+ * element. */
 static bool are_sortable(struct vm *vm, const struct value *items, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++) {
@@ -187,7 +190,7 @@ BUILTIN(BUILTIN_RANGE)
     return count == 1 ? value_range(&vm->work, value_int(0), args[0], false) : value_range(&vm->work, args[0], args[1], false);
 }
 
-/* ---- maps ---- */
+/* ---- Maps ---- */
 static struct value list_members(struct vm *vm, struct value map, bool wants_keys)
 {
     uint32_t length;

@@ -1,3 +1,4 @@
+/* Built-in functions for arithmetic and numeric conversion. */
 #include <math.h>
 
 #include "common/json/number.h"
@@ -53,7 +54,7 @@ static struct value to_whole(double (*function)(double), struct value n)
     return fits_int(whole) ? value_int((int64_t)whole) : value_float(whole);
 }
 
-/* The whole quotient: exact for integers and durations, however large. */
+/* Truncating division. The result is exact for integers and durations of any size. */
 BUILTIN(BUILTIN_DIV)
 {
     bool is_exact = args[0].kind == args[1].kind && (args[0].kind == VALUE_INT || args[0].kind == VALUE_DURATION);
@@ -72,8 +73,9 @@ BUILTIN(BUILTIN_CEIL)
     return to_whole(ceil, args[0]);
 }
 
-/* The float nearest to n with so many decimals, half away from zero. The product is rounded itself: what it lost decides near a half.
- * From 2^53 on floats are further apart than such decimals: n is the nearest already. */
+/* Rounds n to the given number of decimal places, with halves rounded away from zero. Scaling n introduces a rounding
+ * error, which fma() recovers so that values near a half round correctly. If the scaled value is at least 2^53, n is
+ * already the nearest float. */
 static struct value to_decimals(double n, int64_t decimals)
 {
     static const double powers[] = { 1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15 };
@@ -112,12 +114,12 @@ BUILTIN(BUILTIN_CLAMP)
     return choose(vm, choose(vm, args[0], args[1], VALUE_ABOVE), args[2], VALUE_BELOW);
 }
 
-/* ---- sums, as the aggregates: values that are no numbers are skipped ---- */
+/* ---- sum() and avg(), which skip non-numeric elements ---- */
 struct total {
     enum exact_form form;
     bool has_float;
     uint32_t count;
-    uint64_t limbs[EXACT_WIDE_LIMBS];         /* as many as the form has */
+    uint64_t limbs[EXACT_WIDE_LIMBS]; /* Only the limbs of the current form are initialized. */
 };
 
 static bool add_number(struct total *total, struct value n)
@@ -140,7 +142,7 @@ static bool add_up(struct vm *vm, struct value array, struct total *total)
         total->count++;
         total->has_float |= items[i].kind == VALUE_FLOAT;
         while (!add_number(total, items[i])) {
-            if (!work_charge(&vm->work, count)) return false;                   /* it takes longer from now on */
+            if (!work_charge(&vm->work, count)) return false; /* The wide form is slower, so charge extra steps. */
             exact_widen(total->form, total->limbs, total->limbs);
             total->form = EXACT_WIDE;
         }
@@ -164,8 +166,8 @@ BUILTIN(BUILTIN_AVG)
     return value_float(exact_mean(total.form, total.limbs, total.count));
 }
 
-/* ---- conversions ---- */
-/* Decimal text with an optional sign: what JSON allows, and "+", and leading zeros. */
+/* ---- Conversions ---- */
+/* Parses a decimal number. Accepts JSON number syntax, a leading "+" and leading zeros. */
 static struct value parse_decimal(struct text source)
 {
     bool is_negative = source.length > 0 && source.data[0] == '-';
@@ -174,7 +176,8 @@ static struct value parse_decimal(struct text source)
     while (end - at > 1 && at[0] == '0' && at[1] >= '0' && at[1] <= '9') at++;
     if (at == end || *at == '-' || number_length(at, end) != (size_t)(end - at)) return value_null();
     struct number number;
-    if (is_negative && at == source.data + 1) at--;         /* so that -9223372036854775808 is read as one number */
+    /* Include the sign so that -9223372036854775808 parses as an integer. */
+    if (is_negative && at == source.data + 1) at--;
     number = number_parse(text_slice(at, (size_t)(end - at)));
     if (number.kind == NUMBER_OVERFLOW) return value_null();
     struct value value = number.kind == NUMBER_INT ? value_int(number.i) : value_float(number.f);

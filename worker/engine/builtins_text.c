@@ -1,3 +1,4 @@
+/* Built-in functions for strings, dates and times. */
 #include <math.h>
 
 #include "common/base/utf8.h"
@@ -8,7 +9,7 @@
 #define HOUR_MS INT64_C(3600000)
 #define DAY_MS (24 * HOUR_MS)
 
-/* ---- the scratch text: charged for, and checked against the limit as it grows ---- */
+/* ---- Scratch buffer with step accounting and a size limit ---- */
 static struct text_builder *scratch(struct vm *vm)
 {
     text_builder_clear(&vm->work.text);
@@ -32,12 +33,13 @@ static bool append(struct vm *vm, struct value v)
     return fits(vm, vm->work.text.length - before) && is_ok;
 }
 
-/* ---- case, blanks ---- */
+/* ---- Case and whitespace ---- */
 static struct value map_case(struct vm *vm, struct value v, uint32_t (*map)(uint32_t point))
 {
     if (v.kind != VALUE_STRING || v.count > BYTES_MAX) return value_null();
     if (!work_charge(&vm->work, v.count / 8)) return value_null();
-    char *mapped = work_alloc(&vm->work, (size_t)v.count * 2 + 4);   /* no mapping makes a character more than twice as long */
+    /* Case mapping at most doubles the UTF-8 length of a character. */
+    char *mapped = work_alloc(&vm->work, (size_t)v.count * 2 + 4);
     if (mapped == NULL) return value_null();
     size_t length = 0;
     for (uint32_t i = 0; i < v.count;) {
@@ -69,7 +71,7 @@ BUILTIN(BUILTIN_TRIM)
     return limited(text_trim(value_text(args[0])));
 }
 
-/* ---- searching ---- */
+/* ---- Searching ---- */
 static bool are_strings(const struct value *args, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++)
@@ -123,7 +125,7 @@ BUILTIN(BUILTIN_SUBSTRING)
     return value_slice(&vm->work, args[0], &args[1], count == 3 ? &args[2] : NULL);
 }
 
-/* ---- splitting and joining ---- */
+/* ---- Splitting and joining ---- */
 static struct text next_part(struct text *rest, struct text separator, bool *is_last)
 {
     uint32_t point;
@@ -198,7 +200,7 @@ BUILTIN(BUILTIN_FORMAT)
     return fits(vm, args[0].count) ? finish(vm) : value_null();
 }
 
-/* ---- conversions ---- */
+/* ---- Conversions ---- */
 BUILTIN(BUILTIN_TO_STRING)
 {
     if (args[0].kind == VALUE_STRING) return args[0];
@@ -227,7 +229,8 @@ BUILTIN(BUILTIN_TIMESTAMP)
     UNREACHABLE();
 }
 
-/* What a clock shows there, as ms since 1970. False: that is no time, or no zone. */
+/* Converts a time and an optional time zone argument to local time, in milliseconds since 1970. Returns false if either
+ * argument is invalid. */
 static bool read_clock(struct vm *vm, const struct value *args, uint32_t count, int64_t *ms)
 {
     int64_t zone_ms = 0;
@@ -244,7 +247,7 @@ BUILTIN(BUILTIN_HOUR)
     int64_t ms;
     return read_clock(vm, args, count, &ms) ? value_int((ms - day_of(ms) * DAY_MS) / HOUR_MS) : value_null();
 }
-/* ISO 8601: Monday is 1. 1970 began on a Thursday. */
+/* Returns the ISO 8601 weekday, where Monday is 1. January 1, 1970 was a Thursday. */
 BUILTIN(BUILTIN_WEEKDAY)
 {
     int64_t ms;

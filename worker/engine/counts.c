@@ -1,18 +1,18 @@
-/* What each operator of a program has counted, for people: where do my events stay? Operators that let all events by are left out: they have the
- * numbers of their neighbours.
+/* Per-operator statistics, which show users where events are filtered or buffered. Operators that always forward their
+ * input are omitted because their counts would equal those of their neighbors.
  *
- * The first condition of a stream is asked about events of which most never reach it, because feed_index knows better. What came to it is what its
- * sources have brought. */
+ * The feed index skips the first condition of a stream for most events. The input count of that condition is therefore
+ * derived from the counts of the stream's sources. */
 #include "common/base/mem.h"
 #include "worker/engine/streams.h"
 
 struct counting {
     uint32_t stream;
-    struct stage *stage;      /* NULL: the sources of the stream, or the conditions of its branches, together */
+    struct stage *stage; /* NULL if this entry covers all sources, or all merge conditions, of the stream. */
     bool is_merge;
 };
 
-/* ---- which ------------------------------------------------------------------------------------------------------------------ */
+/* ---- Selecting the operators to report ---- */
 static bool has_source(const struct program_stream *stream)
 {
     for (uint32_t i = 0; i < stream->inputs_count; i++)
@@ -52,7 +52,7 @@ uint32_t pipeline_operators_count(const struct pipeline *p)
     return p->counting_count;
 }
 
-/* ---- the thread that runs the pipeline ------------------------------------------------------------------------------------ */
+/* ---- Functions for the pipeline's thread ---- */
 const struct pipeline_counters *pipeline_counters(const struct pipeline *p)
 {
     return &p->counters;
@@ -108,7 +108,7 @@ uint64_t pipeline_memory_bytes(const struct pipeline *p)
     return bytes;
 }
 
-/* ---- any thread -------------------------------------------------------------------------------------------------------------- */
+/* ---- Functions for any thread ---- */
 static uint64_t shown(const _Atomic uint64_t *number)
 {
     return atomic_load_explicit(number, memory_order_relaxed);
@@ -123,7 +123,8 @@ static const struct source *source_of(const struct pipeline *p, uint32_t stream,
 static void add_stage(const struct pipeline *p, const struct stage *stage, struct pipeline_operator *out)
 {
     const struct program_stream *stream = &p->program->streams[stage->stream];
-    out->events_out = shown(&stage->events_out);             /* first, so that it is never more than what came */
+    /* Read the output count first so that it does not get ahead of the input count. */
+    out->events_out = shown(&stage->events_out);
     out->events_in = shown(&stage->events_in);
     out->partitions = shown(&stage->partitions);
     out->bytes = shown(&stage->bytes);
@@ -134,7 +135,8 @@ static void add_stage(const struct pipeline *p, const struct stage *stage, struc
     }
 }
 
-/* Events that wait for their time are counted at the first source of the program: they wait in one room. */
+/* Sums the counters of a stream's sources. All sources share one reorder buffer, whose size is reported with the first
+ * source of the program. */
 static void add_sources(const struct pipeline *p, const struct counting *counting, struct pipeline_operator *out)
 {
     for (uint32_t i = 0; i < p->program->streams[counting->stream].inputs_count; i++) {

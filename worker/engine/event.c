@@ -1,10 +1,11 @@
+/* Reads event fields and serializes events as JSON. */
 #include "worker/engine/event.h"
 
 #include "common/base/mem.h"
 #include "common/json/number.h"
 #include "worker/engine/held.h"
 
-/* ---- reading fields ---- */
+/* ---- Reading fields ---- */
 static struct value read_number(struct value v)
 {
     return v.kind == VALUE_UNSET ? value_of_number(value_text(v)) : v;
@@ -24,8 +25,8 @@ static struct value follow(struct work *work, struct value value, const struct p
     return value;
 }
 
-/* ---- events made of events (3.3) ---- */
-/* `b.n` of a loop is that of its last event. */
+/* ---- Join and match results ---- */
+/* Returns the last event of a repeated step. If `b` matched several events, `b.n` refers to the last one. */
 static struct value last_of(struct work *work, struct value part)
 {
     uint32_t count;
@@ -41,7 +42,8 @@ static const struct value *find_field(const struct value_member *fields, uint32_
     return NULL;
 }
 
-/* A bare name is a part, else the field of the first part that has it. */
+/* Resolves a path in a join or match result. If the first segment does not name a part, it refers to a field of the
+ * first part that has such a field. */
 static struct value part_path(struct work *work, const struct event *event, const struct program_path *path)
 {
     uint32_t count;
@@ -50,7 +52,7 @@ static struct value part_path(struct work *work, const struct event *event, cons
     if (part != NULL) return path->segments_count == 1 ? *part : follow(work, last_of(work, *part), path);
     for (uint32_t i = 0; i < event->fields_count; i++) {
         struct value part_value = last_of(work, event->fields[i].value);
-        if (part_value.kind != VALUE_MAP) continue;         /* added by `emit(*, x: 1)` */
+        if (part_value.kind != VALUE_MAP) continue; /* Skip plain fields added by `emit(*, x: 1)`. */
         const struct value_member *members = value_members(work, part_value, &count);
         const struct value *field = find_field(members, count, path->segments[0]);
         if (field != NULL) return follow(work, *field, path);
@@ -89,8 +91,8 @@ struct value event_as_part(struct work *work, const struct event *event)
     return part;
 }
 
-/* Members of nested objects straight from the text: cheaper than parsing the object for one of them; and mostly the reader has found
- * them already, which must not change what is charged. */
+/* Reads a path directly from the JSON text, which is cheaper than parsing a nested object for one field. The scanner
+ * has usually located the value already. The step charge must be the same in both cases. */
 static struct value read_path(struct work *work, const struct event *event, const struct program_path *path, uint32_t nested)
 {
     const struct scan_value *field = &event->values[path->field];
@@ -102,7 +104,7 @@ static struct value read_path(struct work *work, const struct event *event, cons
     return value_of_scan(work, &found);
 }
 
-/* Apart, so that a plain number needs no stack. */
+/* Not inlined, so that the fast path for numbers in event_read_path() needs no stack frame. */
 __attribute__((noinline)) static struct value find_path(struct work *work, const struct event *event, const struct program *program, uint32_t index)
 {
     const struct program_path *path = &program->paths[index];
@@ -167,7 +169,7 @@ struct value event_looked_up(const struct event *event, uint32_t table, uint32_t
     return column == PROGRAM_ASKED ? value_bool(true) : found->row[column];
 }
 
-/* ---- all fields ---- */
+/* ---- Listing all fields ---- */
 static const struct value_member *scanned_fields(struct work *work, const struct event *event, uint32_t *count)
 {
     uint32_t total, kept = 0;
@@ -190,7 +192,7 @@ const struct value_member *event_fields(struct work *work, const struct event *e
     return event->fields;
 }
 
-/* ---- writing ---- */
+/* ---- Serialization ---- */
 static bool is_timestamp(struct text name)
 {
     return name.length == 9 && memcmp(name.data, "timestamp", 9) == 0;
@@ -221,8 +223,9 @@ static bool append_member(struct text_builder *out, struct text name, struct val
     return append_value(out, value, length_max);
 }
 
-/* Of text that may be read up to the end of its last block. */
-static inline char *copy_blocks(char *to, const char *from, size_t length)    /* length > 0; returns where it ends */
+/* Copies `length` bytes in whole blocks and returns to + length. The length must be positive, and both buffers must
+ * extend to the end of the last block. */
+static inline char *copy_blocks(char *to, const char *from, size_t length)
 {
     size_t i = 0;
     do memcpy(to + i, from + i, EVENT_TEXT_BLOCK);
@@ -235,24 +238,27 @@ static inline void append_blocks(struct text_builder *out, const char *from, siz
     out->length += length;
 }
 
-/* An event's own time in quotes, without taking the calendar apart each time. */
+/* Appends the event time as a quoted RFC 3339 string. The text for the current second is cached to avoid repeated
+ * calendar conversions. */
 static void append_time(struct work *work, struct text_builder *out, int64_t ms)
 {
     int64_t second = ms / 1000;
     if (second != work->second || work->second_text[0] == '\0') {
         clock_format_rfc3339(ms, work->second_text + 1);
-        work->second_text[0] = work->second_text[CLOCK_RFC3339_BYTES] = '"';   /* the latter in the place of its NUL */
+        /* The closing quote overwrites the terminating NUL. */
+        work->second_text[0] = work->second_text[CLOCK_RFC3339_BYTES] = '"';
         work->second = second;
     }
     unsigned rest = (unsigned)(ms - second * 1000);
     append_blocks(out, work->second_text, CLOCK_RFC3339_BYTES + 1);
-    char *digits = out->data + out->length - 5;             /* in front of Z and the quote */
+    char *digits = out->data + out->length - 5; /* The milliseconds precede the Z and the closing quote. */
     digits[0] = (char)('0' + rest / 100);
     digits[1] = (char)('0' + rest / 10 % 10);
     digits[2] = (char)('0' + rest % 10);
 }
 
-static bool has_own_time(const struct event *event)         /* that is written by append_time */
+/* Returns true if the event time is in the range that append_time() supports. */
+static bool has_own_time(const struct event *event)
 {
     return event->time_ms >= 0 && event->time_ms <= CLOCK_MS_MAX;
 }
@@ -265,14 +271,15 @@ static void append_head(struct text_builder *out, struct text type)
 }
 
 static inline bool is_short_unread(struct value v) { return v.kind == VALUE_UNSET && v.count - 1 < sizeof(uint64_t); }
-static inline size_t copy_short(char *to, struct value v)   /* a word is written */
+/* Copies an unparsed number of up to 8 bytes and returns its length. Always writes 8 bytes. */
+static inline size_t copy_short(char *to, struct value v)
 {
     uint64_t word = value_short_text(v);
     memcpy(to, &word, sizeof word);
     return v.count;
 }
 
-/* What append_built writes, from pieces made when the program was loaded. */
+/* Produces the same output as append_built(), but faster, by using the template prepared at load time. */
 static inline bool append_formed(struct work *work, const struct event *event, struct text_builder *out)
 {
     const struct event_form *form = event->form;

@@ -1,5 +1,9 @@
-/* An event on its way through the streams. An original one is a scanned message: its fields are slices, decoded when a program
- * first reads them. A built one is a list of values. Both answer the same questions; streams do not know which they have. */
+/* Events as they flow through the streams.
+ *
+ * An original event is a scanned message. Its fields are slices of the payload and are decoded on first use. A built
+ * event is a list of values. The accessors work on both, so operators do not need to distinguish them.
+ *
+ * Returned values borrow from the event or the work arena. Use these functions only on the pipeline's thread. */
 #pragma once
 
 #include <stdbool.h>
@@ -9,48 +13,52 @@
 #include "worker/engine/value.h"
 
 enum event_kind {
-    EVENT_ORIGINAL,           /* has bytes of its own, which are what it is published as */
-    EVENT_INJECTED,           /* fields in JSON, but no bytes of its own: written like a built one */
+    EVENT_ORIGINAL, /* A received message. It is published with its original payload. */
+    EVENT_INJECTED, /* Injected as a type and JSON fields. It is serialized like a built event. */
     EVENT_BUILT,
 };
 
-struct event_found {          /* what .lookup found for an event */
-    const struct event_found *before;         /* in other tables; NULL: nothing */
-    const struct value *row;  /* by column of the table; NULL: there is none */
-    const struct program_lookup *lookup;      /* that found it */
+struct event_found { /* The result of one .lookup for an event. */
+    const struct event_found *before; /* The result of the preceding .lookup, or NULL. */
+    const struct value *row; /* The matching row, indexed by table column. NULL if no row matched. */
+    const struct program_lookup *lookup;
 };
 
-struct event_slot {           /* of a path: the first of these captured values that is there */
+struct event_slot { /* The range of captures that can supply a path. The first capture that is present is used. */
     uint32_t first, count;
 };
-struct event_captures {       /* of an event made of events, of which not all is there */
-    const struct event_slot *slots;           /* by index into program.paths */
+struct event_captures { /* The captured fields of a join or match result that does not store its complete events. */
+    const struct event_slot *slots; /* Indexed like program.paths. */
     const struct held *values;
 };
 
-/* By path, what was captured for it. The caller frees it. */
+/* Builds the table that maps each path to its captures. The caller frees the result. */
 struct event_slot *event_slots_create(const struct program_part_read *reads, uint32_t count);
 
-struct event {                /* borrows everything until the batch ends */
+struct event { /* An event owns no memory. Its pointers are valid at most until the end of the batch. */
     enum event_kind kind;
     struct text type;
     int64_t time_ms;
-    const struct event_found *found;          /* NULL: nothing was looked up */
-    /* original, injected */
+    const struct event_found *found; /* Lookup results, newest first. NULL if there are none. */
+    /* Fields for original and injected events. */
     struct text payload;
-    struct scan_event scan;   /* `body` has the fields; `timestamp` is an envelope's, one field more behind those, or missing */
-    const struct scan_value *values;          /* by index into program.fields */
-    const uint32_t *nested;   /* by index into program.paths: another index into values, where it may be found; or PROGRAM_NONE */
-    struct value *cache;      /* by index into program.paths; VALUE_UNSET: not read yet */
-    /* built */
-    const struct value_member *fields;        /* a number may still be VALUE_UNSET */
+    /* scan.body contains the event's fields. scan.timestamp is the envelope's timestamp, if any, and counts as an
+     * additional last field. */
+    struct scan_event scan;
+    const struct scan_value *values; /* Indexed like program.fields. */
+    const uint32_t *nested; /* For each nested path, its index in `values`, or PROGRAM_NONE. */
+    struct value *cache; /* Decoded value of each path. VALUE_UNSET until the path is first read. */
+    /* Fields for built events. */
+    const struct value_member *fields; /* Numbers may still be unparsed (VALUE_UNSET). */
     uint32_t fields_count;
-    bool has_parts;           /* of a join or match: the fields are the events it is made of, or arrays of such */
-    const struct event_captures *captures;    /* has_parts: instead of the fields, for events that nobody needs as a whole; else NULL */
-    const struct event_form *form;            /* NULL: written the general way */
+    bool has_parts; /* True for a join or match result, whose fields ("parts") are events or arrays of events. */
+    /* Replaces `fields` in a join or match result if the program reads only individual fields. Otherwise NULL. */
+    const struct event_captures *captures;
+    const struct event_form *form; /* NULL selects the generic serializer. */
 };
 
-/* A built event without fields. Member by member: what belongs to inputs is not looked at, and zeroing all takes longer than most operators. */
+/* Initializes an empty built event. Only the relevant members are set, because zeroing the whole struct takes longer
+ * than most operators do. */
 static inline void event_begin(struct event *event, struct text type, int64_t time_ms)
 {
     event->kind = EVENT_BUILT;
@@ -64,36 +72,42 @@ static inline void event_begin(struct event *event, struct text type, int64_t ti
     event->form = NULL;
 }
 
-/* How the events that one select or emit builds are written. Text before `length` is copied in blocks of 16 bytes. */
+/* Template fragments are copied in blocks of this many bytes, so they must be padded to a multiple of it. */
 #define EVENT_TEXT_BLOCK 16u
-struct event_form {           /* every name in `fields` stands in its own frame: ,"name": */
-    struct text head;         /* {"event_type":"...","timestamp":   empty: the type is another one each time */
+/* Precomputed JSON for the events of one select or emit. Each field name of such an event must point into a padded
+ * fragment of the form ,"name": in memory. */
+struct event_form {
+    struct text head; /* The prefix {"event_type":"...","timestamp": or empty if the event type varies. */
 };
 
-/* event_path of what was not read before. */
+/* Slow path of event_path() for a value that is not cached. */
 struct value event_read_path(struct work *work, const struct event *event, const struct program *program, uint32_t path);
-/* The value at program.paths[path]; null if anything on the way is missing. */
+/* Returns the value at program.paths[path], or null if any segment of the path is missing. */
 static inline struct value event_path(struct work *work, const struct event *event, const struct program *program, uint32_t path)
 {
     bool is_known = event->kind != EVENT_BUILT && event->cache[path].kind != VALUE_UNSET;
     return is_known ? event->cache[path] : event_read_path(work, event, program, path);
 }
-/* The same for a built event: a number that would be written as it stands is not read, but VALUE_UNSET. held_missing(): there is no such field. */
+/* Reads a path whose value will be copied into a built event. A number that is already in output format stays unparsed
+ * (VALUE_UNSET). Returns retained_missing() if the field does not exist. */
 struct value event_item(struct work *work, const struct event *event, const struct program *program, uint32_t path);
-/* event_item of an event that has `captures`. */
+/* Reads a path from event->captures. A number may be returned unparsed (VALUE_UNSET). */
 struct value event_captured(struct work *work, const struct event *event, uint32_t path);
-/* Of a path that is one field: whether the event has it, perhaps null. */
+/* Returns true if the event has the top-level field of the path, even if its value is null. */
 bool event_has_field(const struct event *event, const struct program *program, uint32_t path);
-/* The column of the row that was found in the table; PROGRAM_ASKED: true if there is one. */
+/* Returns a column of the row that .lookup found in `table`, or null if no row matched. For the pseudo-column
+ * PROGRAM_ASKED, the value is true if a row matched. */
 struct value event_looked_up(const struct event *event, uint32_t table, uint32_t column);
-/* What sequences, joins and tables keep of an event: a field, held_missing() if there is none, its time, or all of it. */
+/* Returns the value that a sequence, join or lookup table stores for `capture`. This is a field, the event time or the
+ * whole event. An absent field yields retained_missing(). */
 struct value event_capture(struct work *work, const struct event *event, const struct program *program, const struct program_capture *capture);
-/* An event as a value, with its time: what joins and matches are made of. */
+/* Converts the event to a map that also carries the event time. Join and match results consist of such maps. */
 struct value event_as_part(struct work *work, const struct event *event);
-/* All fields in order, each once, without `event_type`; null ones too; numbers perhaps VALUE_UNSET. NULL with *count 0 if there are
- * none or the budget is spent. */
+/* Returns all fields except `event_type`, in order and without duplicates. Null fields are included, and numbers may be
+ * unparsed (VALUE_UNSET). Sets *count to 0 and may return NULL if there are no fields or the budget is exhausted. */
 const struct value_member *event_fields(struct work *work, const struct event *event, uint32_t *count);
-/* The event as it is published: its own bytes, or {"event_type":...,"timestamp":...,fields}. False if it nests too deep to be. */
+/* Appends the payload to publish. An original event is copied unchanged. Other events are serialized as
+ * {"event_type":...,"timestamp":...,fields}. Returns false if the event is too large or too deeply nested. */
 bool event_append_json(struct work *work, const struct event *event, struct text_builder *out);
-/* Only its fields, {"x":1}. */
+/* Appends only the fields as a JSON object, such as {"x":1}. Returns false if a size or depth limit is exceeded. */
 bool event_append_fields(struct work *work, const struct event *event, struct text_builder *out);

@@ -1,5 +1,8 @@
-/* Event time (docs/vpl.md 6.2): the clock follows the times that stand in the events. Who comes out of order waits, as the message that came, in a
- * store whose timers bring the events back in order; all that is due before has happened by then. */
+/* Event-time processing.
+ *
+ * The program clock acts as the watermark. It follows the highest event timestamp minus the allowed lateness. Events
+ * ahead of the clock wait as raw messages in the reorder buffer. The buffer is a store whose timers release the events
+ * in timestamp order, after all earlier timers have fired. */
 
 #include "common/base/mem.h"
 #include "common/json/number_short.h"
@@ -7,7 +10,7 @@
 
 enum waiting { WAITING_SOURCE, WAITING_PAYLOAD, WAITING_TYPE, WAITING_TOPIC, WAITING_ROUTE, WAITING_VALUES };
 
-/* ---- life ---- */
+/* ---- Creation and destruction ---- */
 static void waiting_due(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms);
 static bool waiting_check(struct pipeline *p, const struct stage *stage, struct cell *cell);
 static const struct operator_class waiting_class = { .due = waiting_due, .check = waiting_check };
@@ -40,7 +43,7 @@ void event_time_close(struct pipeline *p)
     free(p->event_time);
 }
 
-/* ---- one event ---- */
+/* ---- Processing an event ---- */
 __attribute__((noinline)) static struct value read_any_time(struct pipeline *p, const struct program_from *from)
 {
     if (from->time.path == PROGRAM_NONE) stream_forget_values(p);
@@ -49,7 +52,8 @@ __attribute__((noinline)) static struct value read_any_time(struct pipeline *p, 
     struct value field = stage_read(p, &p->original, &from->time.code, from->time.path);
     return field.kind == VALUE_INT ? value_timestamp(field.integer) : builtin_call(&p->vm, BUILTIN_TIMESTAMP, (struct value[]){ field }, 1);
 }
-/* Mostly it is a field that holds milliseconds. */
+/* Reads the event's timestamp, with a fast path for a top-level field in milliseconds. Returns false if there is no
+ * valid timestamp. */
 static inline bool read_time(struct pipeline *p, const struct source *source, int64_t *time_ms)
 {
     uint64_t ms;
@@ -59,11 +63,12 @@ static inline bool read_time(struct pipeline *p, const struct source *source, in
     *time_ms = time.integer;
     return time.kind == VALUE_TIMESTAMP;
 }
-/* What happens on the way is not at the cost of the current input. */
+/* Advances the watermark. Timers that fire as a result are not charged to the current input's budget. */
 static void reach(struct pipeline *p, int64_t time_ms)
 {
     uint64_t output_bytes_left = p->vm.work.output_bytes_left;
-    p->event_time->target_ms = time_ms > p->event_time->target_ms ? time_ms : p->event_time->target_ms;       /* no branch: equal times come by chance */
+    /* Written without a branch because equal timestamps occur unpredictably. */
+    p->event_time->target_ms = time_ms > p->event_time->target_ms ? time_ms : p->event_time->target_ms;
     clock_advance(p, p->event_time->target_ms > p->vm.now_ms ? p->event_time->target_ms : p->vm.now_ms);
     work_begin(&p->vm.work);
     p->vm.work.output_bytes_left = output_bytes_left;
@@ -78,7 +83,8 @@ static void wait_by(struct pipeline *p, const struct source *way, const struct a
     bool is_whole = arrival->payload.data == arrival->source.data && arrival->payload.length == arrival->source.length;
     for (uint32_t i = 0; i < WAITING_ROUTE; i++)
         if (i != WAITING_PAYLOAD || !is_whole) held_set(&room->store.pool, &cell->head[i], &p->vm.work, value_string(texts[i]));
-    uint64_t route = routes_name_of_way(p, way) << 1 | p->rest.is_value;        /* its highest bit is not missed */
+    /* The route id has 63 bits, so the shift loses nothing. */
+    uint64_t route = routes_name_of_way(p, way) << 1 | p->rest.is_value;
     held_set(&room->store.pool, &cell->head[WAITING_ROUTE], &p->vm.work, value_int((int64_t)route));
     stage_set_due(p, room, cell, time_ms);
 }
@@ -100,7 +106,8 @@ void event_time_read_waiting(struct pipeline *p, const struct cell *cell)
     struct arrival arrival = arrival_of(p, cell);
     (void)input_can_run_again(p, &arrival);
 }
-/* The payload may be any bytes, if something else was read instead. */
+/* Validates a buffered event from a snapshot. The payload may be arbitrary bytes if the event was parsed from separate
+ * JSON text. */
 static bool waiting_check(struct pipeline *p, const struct stage *stage, struct cell *cell)
 {
     const struct held *head = cell->head;
@@ -133,7 +140,8 @@ uint32_t event_time_drop_unwanted(struct pipeline *p)
         if (room->cells[i] != NULL && route_of(p, room->cells[i]) == PIPELINE_NO_ROUTE) store_remove(room, room->cells[i]);
     return count - room->count;
 }
-/* The message may hold more events, so what was found out about it is needed again. */
+/* Advances the watermark and releases buffered events. Releasing them overwrites the source match of the current
+ * message. The match is restored afterwards because the message may contain more events. */
 __attribute__((noinline)) static void let_others_run(struct pipeline *p, int64_t time_ms)
 {
     struct event_time *time = p->event_time;
@@ -148,7 +156,7 @@ __attribute__((noinline)) static void let_others_run(struct pipeline *p, int64_t
     input_match(p, route, text_builder_view(&time->topic));
 }
 
-/* All that take it, though the time of one counts. */
+/* Counts the event at every source that accepts it, although only the first source determines its timestamp. */
 static void count_sources(struct pipeline *p, bool is_late)
 {
     for (struct source **source = p->counted, **end = source + p->counted_count; source != end; source++)
@@ -183,7 +191,8 @@ bool event_time_take(struct pipeline *p, struct source *source, const struct arr
         p->counters.last_late_by_ms = (uint64_t)((p->vm.now_ms > p->event_time->target_ms ? p->vm.now_ms : p->event_time->target_ms) - time_ms);
         result->fate = PIPELINE_FILTERED;
         result->is_late = true;
-    } else if (p->event_time->lateness_ms == 0 && !p->event_time->is_behind && p->event_time->room.store.count == 0) {      /* else those are read first */
+    } else if (p->event_time->lateness_ms == 0 && !p->event_time->is_behind && p->event_time->room.store.count == 0) {
+        /* The event can bypass the reorder buffer because no buffered event has to run first. */
         count_sources(p, false);
         reach(p, time_ms);
         p->outputs = p->dropped = 0;

@@ -1,3 +1,4 @@
+/* Exact summation with fixed-point accumulators. See exact.h for the algorithm. */
 #include "worker/engine/exact.h"
 
 #include <math.h>
@@ -6,33 +7,33 @@
 
 static const struct {
     uint32_t limbs;
-    int32_t lowest;           /* exponent of the lowest bit */
+    int32_t lowest; /* Binary exponent of the least significant bit. */
 } forms[] = {
     [EXACT_SUM] = { EXACT_SUM_LIMBS, EXACT_SUM_LOWEST },
     [EXACT_SQUARES] = { EXACT_SQUARES_LIMBS, 2 * EXACT_SUM_LOWEST },
-    [EXACT_WIDE] = { EXACT_WIDE_LIMBS, -64 * 34 },          /* the least square is 2^-2148, the largest below 2^2048 */
+    [EXACT_WIDE] = { EXACT_WIDE_LIMBS, -64 * 34 }, /* Squares of doubles range from 2^-2148 to just below 2^2048. */
 };
 
-/* ---- adding ---- */
+/* ---- Addition ---- */
 static bool is_below_zero(enum exact_form form, const uint64_t *limbs)
 {
     return limbs[forms[form].limbs - 1] >> 63 != 0;
 }
 
-/* Adds magnitude * 2^position or takes it away; beyond the last limb it is lost. */
+/* Adds or subtracts magnitude * 2^position. Bits beyond the last limb are discarded. */
 static void add_at(uint64_t *limbs, uint32_t count, uint32_t position, uint128 magnitude, bool is_negative)
 {
     uint32_t i = position / 64, shift = position % 64;
     uint64_t low = (uint64_t)magnitude, high = (uint64_t)(magnitude >> 64);
     const uint64_t parts[] = { low << shift, high << shift | low >> 1 >> (63 - shift), high >> 1 >> (63 - shift) };
-    uint64_t flip = is_negative ? UINT64_MAX : 0, carry = is_negative;                    /* -x is ~x + 1 */
+    uint64_t flip = is_negative ? UINT64_MAX : 0, carry = is_negative; /* In two's complement, -x is ~x + 1. */
     for (uint32_t part = 0; part < ARRAY_COUNT(parts) && i < count; part++, i++) {
         uint128 sum = (uint128)limbs[i] + (parts[part] ^ flip) + carry;
         limbs[i] = (uint64_t)sum;
         carry = (uint64_t)(sum >> 64);
     }
     for (bool goes_on = carry != is_negative; goes_on && i < count; i++) {
-        limbs[i] += flip | 1;                               /* 1 or -1 */
+        limbs[i] += flip | 1; /* Adds 1 or -1. */
         goes_on = limbs[i] == flip;
     }
 }
@@ -41,7 +42,7 @@ static bool add(enum exact_form form, uint64_t *limbs, uint128 magnitude, int ex
 {
     if (magnitude == 0) return true;
     int position = exponent - forms[form].lowest;
-    if (position < 0) {                                     /* fits if it ends in as many zeros */
+    if (position < 0) { /* The term fits only if all bits below the sum's lowest bit are zero. */
         if (position <= -128 || (magnitude & (((uint128)1 << -position) - 1)) != 0) return false;
         magnitude >>= -position;
         position = 0;
@@ -104,7 +105,7 @@ bool exact_add_square_int(enum exact_form form, uint64_t *limbs, int64_t x)
     return add_square(form, limbs, parts_of_int(x));
 }
 
-/* `more`, or its opposite, which is ~more + 1. */
+/* Adds `other` to `limbs`. If `is_negative` is set, subtracts it by adding its two's complement. */
 static void add_all(uint64_t *limbs, const uint64_t *more, uint32_t count, bool is_negative)
 {
     uint64_t carry = is_negative;
@@ -135,12 +136,13 @@ void exact_widen(enum exact_form form, const uint64_t *limbs, uint64_t *wide)
     if (is_negative) add_at(wide, EXACT_WIDE_LIMBS, position + 64 * count, 1, true);
 }
 
-/* ---- reading ---- */
-/* The magnitude, without limbs of 0 at its ends. True if the sum is below 0. */
+/* ---- Rounding and conversion ---- */
+/* Stores the absolute value in *out, without leading or trailing zero limbs. Returns true if the sum is negative. */
 static bool magnitude_of(enum exact_form form, const uint64_t *limbs, struct natural *out)
 {
     bool is_negative = is_below_zero(form, limbs);
-    uint32_t shift = (uint32_t)forms[form].lowest % 64;     /* right below 0, too: 2^32 is a multiple of 64 */
+    /* Also correct for negative exponents, because 2^32 is a multiple of 64. */
+    uint32_t shift = (uint32_t)forms[form].lowest % 64;
     uint64_t carry = is_negative, before = 0;
     out->count = 0;
     out->place = (forms[form].lowest - (int32_t)shift) / 64;
@@ -156,7 +158,8 @@ static bool magnitude_of(enum exact_form form, const uint64_t *limbs, struct nat
     return is_negative;
 }
 
-static double power_of_two(int exponent)                    /* far from the ends of doubles */
+/* Returns 2^exponent. The result must be in the range of normal doubles. */
+static double power_of_two(int exponent)
 {
     uint64_t bits = (uint64_t)(1023 + exponent) << 52;
     double power;
@@ -164,8 +167,9 @@ static double power_of_two(int exponent)                    /* far from the ends
     return power;
 }
 
-/* The frequent case, without a division of integers, which takes older processors a hundred cycles. A quotient of 56 or 57 bits is estimated in
- * doubles; it is wrong by less than ESTIMATE_ERROR_MAX, so its remainder is small and corrects it exactly. Its last bit says whether there is a rest. */
+/* mean_of_short() avoids integer division, which takes about 100 cycles on older CPUs. It estimates a 56- or 57-bit
+ * quotient in floating point. The error is below ESTIMATE_ERROR_MAX, so the remainder is small enough to correct the
+ * estimate exactly. The lowest bit of the quotient serves as the sticky bit for rounding. */
 #define SHORT_COUNT_END (UINT64_C(1) << 40)
 #define ESTIMATE_ERROR_MAX 128
 static double mean_of_short(const uint64_t *limbs, int64_t count)
@@ -176,11 +180,12 @@ static double mean_of_short(const uint64_t *limbs, int64_t count)
     uint64_t high = (uint64_t)(magnitude >> 64);
     int up = high != 0 ? __builtin_clzll(high) : 64 + __builtin_clzll((uint64_t)magnitude);
     int count_bits = 64 - __builtin_clzll((uint64_t)count), down = 71 - count_bits;
-    magnitude = magnitude << up >> 1;                       /* 127 bits */
+    magnitude = magnitude << up >> 1; /* Normalize to 127 bits. */
     double inverse = 1 / (double)count;
     int64_t quotient = (int64_t)((double)(int64_t)(magnitude >> 64) * (inverse * power_of_two(64 - down))) - ESTIMATE_ERROR_MAX;
     int64_t rest = (int64_t)((uint64_t)(magnitude >> down) - (uint64_t)quotient * (uint64_t)count);
-    int64_t more = (int64_t)(((double)rest + 0.5) * inverse);                             /* far from a whole number, beside what rounding does */
+    /* Adding 0.5 keeps the product far enough from an integer that rounding cannot change the result. */
+    int64_t more = (int64_t)(((double)rest + 0.5) * inverse);
     bool has_rest = (rest != more * count) | (magnitude << (128 - down) != 0);
     double mean = (double)((quotient + more) | has_rest) * power_of_two(EXACT_SUM_LOWEST + down + 1 - up);
     return is_negative ? -mean : mean;

@@ -1,9 +1,12 @@
-/* Sums that are never rounded until they are read: whatever the order of the numbers and however they were put together from parts, the result
- * is the exact value rounded once, to nearest, ties to even. The idea is Kulisch's accumulator, as wide as the numbers reach; that most need a
- * small part of it only is Neal's ("Fast exact summation using small and large superaccumulators", 2015).
+/* Exact summation. A sum is rounded only once, when it is read (to nearest, ties to even). The result therefore does
+ * not depend on the order of the terms or on how partial sums were merged.
  *
- * A sum is a two's complement number in limbs, lowest first; the caller owns them, zeroed is 0, and they may be copied as bytes. The short
- * forms take what devices send. What does not fit says so; then the caller goes on in the wide form, which takes everything. */
+ * The algorithm is Kulisch's long accumulator. Using a smaller accumulator for typical inputs follows Neal, "Fast exact
+ * summation using small and large superaccumulators" (2015).
+ *
+ * A sum is a two's complement fixed-point number in 64-bit limbs, least significant first. The caller owns the limbs
+ * and may copy them with memcpy(). Zeroed limbs represent 0. The short forms cover typical sensor values. If a term
+ * does not fit, the caller converts the sum to the wide form and retries. All functions are reentrant. */
 #pragma once
 
 #include <stdbool.h>
@@ -13,33 +16,36 @@
 #include "common/base/macros.h"
 
 enum exact_form {
-    EXACT_SUM,                /* numbers: multiples of 2^-72 (all from 1e-6 on, 0.25 or 3 anyway) below 2^55 (3.6e16) */
-    EXACT_SQUARES,            /* their squares: multiples of 2^-144 below 2^111 */
-    EXACT_WIDE,               /* 2^60 of any doubles, or of their squares */
+    EXACT_SUM, /* Holds multiples of 2^-72 below 2^55. This includes every double from 1e-6 to 3.6e16. */
+    EXACT_SQUARES, /* Holds sums of squares that are multiples of 2^-144 below 2^111. */
+    EXACT_WIDE, /* Holds the sum of up to 2^60 arbitrary doubles or of their squares. */
 };
 #define EXACT_SUM_LIMBS 2u
 #define EXACT_SQUARES_LIMBS 4u
 #define EXACT_WIDE_LIMBS 67u
-#define EXACT_SUM_LOWEST (-72)                              /* exponent of the lowest bit */
+#define EXACT_SUM_LOWEST (-72) /* Binary exponent of the least significant bit. */
 
-/* ---- adding: false if it does not fit, and then nothing has changed. The wide form never says so. ---- */
+/* The add and merge functions return false and leave the sum unchanged if the result does not fit. They always succeed
+ * in the wide form. */
 MUST_CHECK bool exact_add_any(enum exact_form form, uint64_t *limbs, double x);
 MUST_CHECK bool exact_add_any_int(enum exact_form form, uint64_t *limbs, int64_t x);
-MUST_CHECK bool exact_add_square(enum exact_form form, uint64_t *limbs, double x);        /* x * x, exactly; finite */
+/* Adds x * x exactly. x must be finite. */
+MUST_CHECK bool exact_add_square(enum exact_form form, uint64_t *limbs, double x);
 MUST_CHECK bool exact_add_square_int(enum exact_form form, uint64_t *limbs, int64_t x);
 MUST_CHECK bool exact_merge_any(enum exact_form form, uint64_t *limbs, const uint64_t *more);
-/* The same number in the wide form; `wide` may begin where `limbs` do. */
+/* Converts a sum to the wide form. `wide` may be the same pointer as `limbs`. */
 void exact_widen(enum exact_form form, const uint64_t *limbs, uint64_t *wide);
 
-/* ---- reading: rounded once; infinite beyond the largest double; exactly 0 is 0.0 ---- */
+/* The functions that return a double round once. They return infinity on overflow and +0.0 for an exact zero. */
 double exact_round(enum exact_form form, const uint64_t *limbs);
-/* False if it is no whole number within int64. */
+/* Converts the sum to an integer. Returns false if it has a fractional part or does not fit in int64_t. */
 MUST_CHECK bool exact_as_int(enum exact_form form, const uint64_t *limbs, int64_t *out);
-double exact_mean(enum exact_form form, const uint64_t *limbs, uint64_t count);           /* count > 0 */
-/* Of a sample: (n * S2 - S1 * S1) / (n * (n - 1)) between the sums of the same n > 1 numbers and of their squares. */
+double exact_mean(enum exact_form form, const uint64_t *limbs, uint64_t count); /* `count` must be positive. */
+/* Returns the sample variance (n * S2 - S1 * S1) / (n * (n - 1)). S1 is the sum of n numbers and S2 is the sum of their
+ * squares. n must be greater than 1. */
 double exact_variance(enum exact_form sum_form, const uint64_t *sum, enum exact_form squares_form, const uint64_t *squares, uint64_t count);
 
-/* ---- the frequent case ---- */
+/* ---- Inline fast paths ---- */
 static inline bool exact_add_short(uint64_t *limbs, uint128 term)
 {
     int128 sum;
@@ -48,13 +54,14 @@ static inline bool exact_add_short(uint64_t *limbs, uint128 term)
     limbs[1] = (uint64_t)((uint128)sum >> 64);
     return true;
 }
-/* Finite. */
+/* Adds x, which must be finite. */
 MUST_CHECK static inline bool exact_add(enum exact_form form, uint64_t *limbs, double x)
 {
     uint64_t bits;
     memcpy(&bits, &x, sizeof bits);
     uint64_t mantissa = (bits & ((UINT64_C(1) << 52) - 1)) | UINT64_C(1) << 52;
-    uint32_t shift = (uint32_t)(bits >> 52 & 0x7ff) - (1075 + EXACT_SUM_LOWEST);          /* 0 and what is too small: a huge number */
+    /* For zero and very small values, the shift wraps around and selects the slow path. */
+    uint32_t shift = (uint32_t)(bits >> 52 & 0x7ff) - (1075 + EXACT_SUM_LOWEST);
     if (form != EXACT_SUM || shift > 127 - 53) return exact_add_any(form, limbs, x);
     uint128 term = (uint128)mantissa << shift;
     return exact_add_short(limbs, bits >> 63 != 0 ? 0 - term : term);
@@ -65,7 +72,7 @@ MUST_CHECK static inline bool exact_add_int(enum exact_form form, uint64_t *limb
     if (form != EXACT_SUM || x <= -end || x >= end) return exact_add_any_int(form, limbs, x);
     return exact_add_short(limbs, (uint128)x << -EXACT_SUM_LOWEST);
 }
-/* Both of the same form, not the same memory. */
+/* Adds another sum to `limbs`. Both sums must have the same form and must not overlap. */
 MUST_CHECK static inline bool exact_merge(enum exact_form form, uint64_t *limbs, const uint64_t *more)
 {
     return form == EXACT_SUM ? exact_add_short(limbs, (uint128)more[1] << 64 | more[0]) : exact_merge_any(form, limbs, more);

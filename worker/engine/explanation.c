@@ -1,11 +1,12 @@
+/* Formats the outcome of an input as text and JSON. */
 #include "worker/engine/explanation.h"
 
-#define TEXT_BYTES_MAX 2000u                 /* of all reasons of an event, and of all its outputs */
+#define TEXT_BYTES_MAX 2000u /* Limit for the text of an event's reasons, and separately for its outputs. */
 #define TYPE_BYTES_MAX 60u
 
-/* In the order of pipeline_reject_reasons. */
-static const char *const reject_words[PIPELINE_REJECT_REASONS] = { "no JSON", "not an object", "no UTF-8", "nested too deep", "too large",
-                                                                   "no time can be read", "its time is too far ahead" };
+/* The order must match pipeline_reject_reasons. */
+static const char *const reject_words[PIPELINE_REJECT_REASONS] = { "invalid JSON", "not a JSON object", "invalid UTF-8", "nested too deeply", "too large",
+                                                                   "missing or invalid event time", "event time is too far in the future" };
 
 void explanation_add_output(struct explanation *explanation, const struct pipeline_output *output)
 {
@@ -48,7 +49,8 @@ enum fate explanation_fate(const struct explanation *explanation, const struct p
     return explanation->is_held || explanation->stops_count == 0 || result->is_waiting ? FATE_HELD : FATE_NO;
 }
 
-/* From 1. The scanner of the hot path does not keep it. */
+/* Appends the 1-based offset of the syntax error. The payload is parsed again because the fast scanner does not record
+ * the offset. */
 static void append_bad_byte(struct text payload, struct text_builder *out)
 {
     struct json *parsed = NULL;
@@ -72,33 +74,34 @@ static void append_rejection(const struct pipeline_result *result, struct text_b
 void explanation_append_rule(const struct pipeline_result *result, struct text_builder *out)
 {
     if (result->is_late) text_append_cstr(out, "late");
-    else if (result->is_of_another) text_append_cstr(out, "another replica takes it");
-    else if (result->is_waiting) text_append_cstr(out, "it waits for late events");
+    else if (result->is_of_another) text_append_cstr(out, "handled by another replica");
+    else if (result->is_waiting) text_append_cstr(out, "buffered until the watermark reaches its event time");
     else if (result->fate == PIPELINE_REJECTED) append_rejection(result, out);
     else if (result->fate != PIPELINE_UNROUTED && result->fate != PIPELINE_FAILED) return;
     else if (result->reason != NULL) text_append_cstr(out, result->reason);
-    else if (result->unknown_type.length == 0) text_append_cstr(out, "no stream takes its type from this topic");
-    else text_append_cstr(out, "no stream names its type");
+    else if (result->unknown_type.length == 0) text_append_cstr(out, "no stream reads this event type from this topic");
+    else text_append_cstr(out, "no stream reads this event type");
 }
 
 void explanation_append_cause(const struct pipeline_result *result, struct text_builder *out)
 {
     if (result->fate != PIPELINE_UNROUTED || result->unknown_type.length == 0) explanation_append_rule(result, out);
-    else text_append_format(out, "its type is %.*s, no stream names it", TEXT_ARGS(text_prefix(result->unknown_type, TYPE_BYTES_MAX)));
+    else text_append_format(out, "no stream reads event type %.*s", TEXT_ARGS(text_prefix(result->unknown_type, TYPE_BYTES_MAX)));
 }
 
-/* A single reason needs no name of a stream. */
+/* Appends the output topics or the reasons. The stream name is omitted if there is only one reason, unless the input
+ * failed. */
 static void append_text(const struct explanation *explanation, const struct pipeline_result *result, struct text_builder *out)
 {
     size_t before = out->length;
     struct text stops = text_builder_view(&explanation->stops), stream;
     if (explanation_fate(explanation, result) == FATE_OUT) {
         text_append(out, text_builder_view(&explanation->topics));
-        if (result->is_waiting) text_append_cstr(out, "; of others: it waits for late events");
+        if (result->is_waiting) text_append_cstr(out, "; these outputs are from earlier events, and this event is buffered");
         return;
     }
     explanation_append_cause(result, out);
-    if (out->length > before && stops.length > 0) text_append_cstr(out, result->fate == PIPELINE_FAILED ? "; " : "; others went on: ");
+    if (out->length > before && stops.length > 0) text_append_cstr(out, result->fate == PIPELINE_FAILED ? "; " : "; earlier events were released: ");
     if (explanation->stops_count == 1 && result->fate != PIPELINE_FAILED) (void)text_cut(stops, ' ', &stream, &stops);
     text_append(out, stops);
 }

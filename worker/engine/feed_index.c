@@ -1,22 +1,24 @@
+/* Builds and queries the index that selects the candidate streams for an event. */
 #include "worker/engine/feed_index.h"
 
 #include "common/base/mem.h"
 
-enum order_kind { ORDER_ABOVE, ORDER_BELOW, ORDER_SAME, ORDER_KINDS };   /* the event's number against the threshold; ties are always in */
+/* How the event's value must compare to a threshold. An equal value always makes the feed a candidate. */
+enum order_kind { ORDER_ABOVE, ORDER_BELOW, ORDER_SAME, ORDER_KINDS };
 
 struct threshold {
-    struct value value;       /* a number */
+    struct value value; /* Always a number. */
     uint32_t feed;
 };
 
-struct text_entry {           /* open addressing; entries of equal texts follow each other */
+struct text_entry { /* Slot of a hash table with linear probing. The same string may occur several times. */
     struct text text;
-    uint32_t feed;            /* + 1; 0 is free */
+    uint32_t feed; /* Feed index plus 1, or 0 for a free slot. */
 };
 
-struct path_index {           /* the comparisons of one path */
+struct path_index { /* All indexed comparisons on one path. */
     uint32_t path;
-    struct threshold *thresholds[ORDER_KINDS];   /* ascending */
+    struct threshold *thresholds[ORDER_KINDS]; /* Sorted in ascending order. */
     uint32_t counts[ORDER_KINDS];
     struct text_entry *texts;
     uint32_t texts_count;
@@ -28,12 +30,12 @@ struct feed_index {
     uint32_t paths_count;
     uint32_t words_count;
     bool has_always;
-    uint64_t *always;         /* feeds that are not indexed */
-    uint64_t *candidates;     /* all 0 between events: what is found is taken out again */
-    uint64_t *summary;        /* a bit for each word of candidates that is not 0; so few found among many cost little */
+    uint64_t *always; /* Bitmap of the unindexed feeds, which are always candidates. */
+    uint64_t *candidates; /* Bitmap of candidate feeds. feed_index_next() clears each bit that it returns. */
+    uint64_t *summary; /* One bit per nonzero word of `candidates`, to iterate quickly over a sparse bitmap. */
 };
 
-/* ---- building ---- */
+/* ---- Building the index ---- */
 static struct path_index *path_of(struct feed_index *index, uint32_t path)
 {
     for (uint32_t i = 0; i < index->paths_count; i++)
@@ -43,7 +45,7 @@ static struct path_index *path_of(struct feed_index *index, uint32_t path)
     return &index->paths[index->paths_count++];
 }
 
-/* The comparison that a feed begins with; false if it begins with anything else. */
+/* Gets the comparison that the feed starts with. Returns false if the feed starts with anything else. */
 static bool first_comparison(const struct program *program, const struct predicate_set *predicates, const struct program_feed *feed,
                              struct predicate_comparison *out)
 {
@@ -62,7 +64,7 @@ static bool order_kind_of(enum predicate_kind kind, enum order_kind *out)
 static void push_threshold(struct path_index *at, enum order_kind kind, struct value value, uint32_t feed)
 {
     uint32_t count = at->counts[kind]++;
-    if ((count & (count - 1)) == 0)                         /* grows at powers of two */
+    if ((count & (count - 1)) == 0) /* Double the array whenever its size reaches a power of two. */
         at->thresholds[kind] = mem_realloc_array(at->thresholds[kind], count == 0 ? 1 : (size_t)count * 2, sizeof **at->thresholds);
     at->thresholds[kind][count] = (struct threshold){ .value = value, .feed = feed };
 }
@@ -167,8 +169,8 @@ void feed_index_free(struct feed_index *index)
     free(index);
 }
 
-/* ---- asking ---- */
-/* The first threshold above `v`, or not below it. */
+/* ---- Querying the index ---- */
+/* Binary search for the first threshold greater than `v` (if `is_upper`), or greater than or equal to `v`. */
 static uint32_t bound(const struct threshold *from, uint32_t count, struct value v, bool is_upper)
 {
     uint32_t low = 0;

@@ -1,6 +1,8 @@
-/* Which streams may take an event of a type, where many begin with a comparison of the same field: thresholds are sorted, texts
- * are hashed, so that ten thousand conditions cost about what a hundred do. It only leaves out streams whose first condition is
- * certainly false; those that are left test it as ever, so nothing here defines a result. */
+/* Index over the leading conditions of the streams that read one event type. A feed is one input of one stream.
+ *
+ * Numeric thresholds are sorted and strings are hashed, so 10,000 conditions cost about as much as 100. The index only
+ * excludes feeds whose first condition is certainly false. The remaining feeds still evaluate their condition, so the
+ * index never affects results. Use it only on the pipeline's thread. */
 #pragma once
 
 #include <stdbool.h>
@@ -9,12 +11,13 @@
 #include "worker/engine/predicate.h"
 #include "worker/engine/vm.h"
 
-#define FEED_INDEX_MIN 16u                                  /* feeds of a type; fewer are tested one by one */
+#define FEED_INDEX_MIN 16u /* With fewer feeds, testing each one is fast enough. */
 
 struct feed_index;
-/* NULL if too few feeds begin with a comparison that can be indexed. The caller owns the result. */
+/* Returns NULL if too few feeds start with an indexable comparison. Free the result with feed_index_free(). */
 struct feed_index *feed_index_create(const struct vm *vm, const struct predicate_set *predicates, const struct program_type *type);
 void feed_index_free(struct feed_index *index);
-/* Finds the feeds of the type that may take the event; next then gives them one by one in their order, false after the last. */
+/* Finds the feeds that may accept the event. The caller must then call feed_index_next(), which yields them in
+ * declaration order, until it returns false. */
 void feed_index_find(struct feed_index *index, struct vm *vm, const struct event *event);
 bool feed_index_next(struct feed_index *index, uint32_t *feed);

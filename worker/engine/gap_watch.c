@@ -1,4 +1,4 @@
-/* The highest number of each topic. */
+/* Detects gaps in sequence numbers by tracking the highest number seen on each topic. */
 #include "worker/engine/gap_watch.h"
 
 #include "common/base/limits.h"
@@ -6,7 +6,7 @@
 
 struct gap_stream {
     uint64_t highest;
-    uint64_t begun;                      /* is_beginning: the 0 or 1 that the last input had */
+    uint64_t begun; /* The previous input's number (0 or 1). Valid only if `may_be_restart` is set. */
     bool is_beginning;
 };
 
@@ -23,7 +23,7 @@ static uint64_t stream_rise(struct gap_watch *watch, struct gap_stream *stream, 
     watch->counts.missing += missing;
     return missing;
 }
-/* Not above the highest: sent again, unless it goes on from a beginning. */
+/* Handles a number that does not exceed the highest one. The input is a duplicate unless it is part of a restart. */
 static void stream_repeat(struct gap_watch *watch, struct gap_stream *stream, uint64_t number, bool is_again)
 {
     if (!is_again && stream->is_beginning && number == stream->begun + 1) {
@@ -32,7 +32,8 @@ static void stream_repeat(struct gap_watch *watch, struct gap_stream *stream, ui
         stream->is_beginning = false;
         return;
     }
-    watch->counts.repeated += stream->is_beginning;      /* the one before: it was none after all */
+    /* The previous input turned out to be a duplicate, not a restart. */
+    watch->counts.repeated += stream->is_beginning;
     stream->is_beginning = !is_again && number <= 1 && stream->highest > number;
     watch->counts.repeated += !is_again && !stream->is_beginning;
     stream->begun = number;

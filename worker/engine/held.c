@@ -1,3 +1,4 @@
+/* Storage, reference counting and serialization of retained values. */
 #include "worker/engine/held.h"
 
 #include <math.h>
@@ -6,17 +7,17 @@
 
 struct held_block {
     uint32_t owners;
-    uint32_t capacity;        /* of data */
+    uint32_t capacity; /* Size of `data` in bytes. */
     char data[];
 };
 
 #define KIND_BITS 0x0fu
 #define IS_SOURCE 0x10u
 #define HAS_TIME 0x20u
-#define LIST_TAG KIND_BITS    /* no kind */
-#define CAPACITY_PART 4u      /* a text may lie in a piece of so many times its length */
+#define LIST_TAG KIND_BITS /* Distinct from every enum value_kind. */
+#define CAPACITY_PART 4u /* A block is reused for data that fills at least 1/4 of it. */
 
-/* ---- numbers and texts as bytes ------------------------------------------------------------------------------------------ */
+/* ---- Encoding helpers ---- */
 static void put_u32(struct bytes_buffer *out, uint32_t number)
 {
     bytes_buffer_append(out, &number, sizeof number);
@@ -34,11 +35,13 @@ static void put_text(struct bytes_buffer *out, struct text text)
     put_u32(out, (uint32_t)text.length);
     bytes_buffer_append(out, text.data, text.length);
 }
-static int64_t bits_of(struct value v)                      /* of a scalar; the rest of a bool's is not set by those who make one */
+/* Returns a scalar as 64 bits. A bool needs special handling because its upper bytes are uninitialized. */
+static int64_t bits_of(struct value v)
 {
     return v.kind == VALUE_BOOL ? v.boolean : v.integer;
 }
-static bool is_text(uint8_t kind, bool is_source)          /* all of it is one text */
+/* Returns true if the value is represented by a single piece of text. */
+static bool is_text(uint8_t kind, bool is_source)
 {
     return kind == VALUE_STRING || kind == VALUE_UNSET || ((kind == VALUE_ARRAY || kind == VALUE_MAP) && is_source);
 }
@@ -56,7 +59,7 @@ static struct value value_of_text(struct work *work, uint8_t kind, bool is_sourc
     return (struct value){ .kind = kind, .is_source = true, .source = source };
 }
 
-/* ---- any value ------------------------------------------------------------------------------------------------------------- */
+/* ---- Serializing VPL values ---- */
 static void write_container(struct work *work, struct value v, struct bytes_buffer *out)
 {
     uint32_t count;
@@ -81,7 +84,8 @@ void value_write(struct work *work, struct value v, struct bytes_buffer *out)
     else if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) write_container(work, v, out);
     else if (v.kind != VALUE_NULL) bytes_buffer_append(out, &(int64_t){ bits_of(v) }, sizeof(int64_t));
 }
-static const struct value *read_items(struct work *work, struct bytes *in, uint32_t count)      /* NULL: they are no items, or there is no memory */
+/* Deserializes `count` elements. Returns NULL if the data is malformed or the memory budget is exhausted. */
+static const struct value *read_items(struct work *work, struct bytes *in, uint32_t count)
 {
     struct value *items = count > in->length ? NULL : work_alloc_structure(work, (count + 1) * sizeof *items);
     for (uint32_t i = 0; items != NULL && i < count; i++)
@@ -123,7 +127,7 @@ bool value_read(struct work *work, struct bytes *in, struct value *out)
     return kind == VALUE_ARRAY ? read_array(work, in, count, out) : read_members(work, in, count, (tag & HAS_TIME) != 0, out);
 }
 
-/* ---- held ------------------------------------------------------------------------------------------------------------------ */
+/* ---- Storing values ---- */
 static size_t block_bytes(const struct held_block *block)
 {
     return sizeof *block + block->capacity;
@@ -132,7 +136,8 @@ static struct held *items_of(const struct held *list)
 {
     return (struct held *)(void *)list->block->data;
 }
-/* For pool.held_bytes: a text by its length alone, since a short one may lie in a block, too. */
+/* Returns the size to count in pool.logical_bytes. It depends only on the length, regardless of whether a short string
+ * is stored inline or in a reused block. */
 static size_t text_weight(uint32_t length) { return length > HELD_TEXT_BYTES ? sizeof(struct held_block) + length : 0; }
 static size_t weight_of(const struct held *held)
 {
@@ -161,7 +166,8 @@ static struct held_block *new_block(struct pool *pool, size_t length)
     *block = (struct held_block){ .owners = 1, .capacity = (uint32_t)(bytes - sizeof *block) };
     return block;
 }
-/* Its own piece, if nobody shares it and the text fits well: the newest text of a device is mostly as long as the last. */
+/* Returns storage for `length` bytes. Reuses the current block if it is unshared and of a suitable size, because
+ * successive values from a device tend to have similar lengths. */
 static char *make_room(struct pool *pool, struct held *held, size_t length)
 {
     bool is_good = held->form == HELD_SHARED && held->block->owners == 1 && length <= held->block->capacity
@@ -203,7 +209,7 @@ __attribute__((noinline)) static void set_other(struct pool *pool, struct held *
     held_clear(pool, held);
     *held = (struct held){ .kind = v.kind, .integer = v.kind == VALUE_NULL ? 0 : bits_of(v) };
 }
-/* Most texts are short: those are one word. */
+/* Stores a value of any type. Most strings are short and are copied as a single word. */
 void held_set_any(struct pool *pool, struct held *held, struct work *work, struct value v)
 {
     bool is_short = (v.kind == VALUE_STRING || v.kind == VALUE_UNSET) && v.count - 1 < HELD_TEXT_BYTES && held->form == HELD_PLAIN;
@@ -227,7 +233,8 @@ static void set_length(struct pool *pool, struct held *held, size_t length)
     pool->held_bytes += text_weight((uint32_t)length) - text_weight(held->length);
     held->length = (uint32_t)length;
 }
-/* Twice as large each time, so that a growing array is seldom copied. */
+/* Ensures unshared storage for `length` bytes and preserves the contents. Allocates twice that size so that a growing
+ * array is rarely copied. */
 static char *grow(struct pool *pool, struct held *held, size_t length)
 {
     if (held->form == HELD_SHARED && held->block->owners == 1 && length <= held->block->capacity) return held->block->data;
@@ -272,10 +279,10 @@ void held_shift(struct pool *pool, struct held *array, struct work *work, uint32
     set_length(pool, array, sizeof left + in.length);
 }
 
-/* ---- lists ----------------------------------------------------------------------------------------------------------------- */
+/* ---- Lists ---- */
 uint32_t held_list_count(const struct held *list) { return list->form == HELD_LIST ? list->length : 0; }
 const struct held *held_list_item(const struct held *list, uint32_t at) { return &items_of(list)[at]; }
-/* Its own piece, with room for so many items. It weighs what it did. */
+/* Gives the list an unshared block with space for `capacity` elements. Its logical size does not change. */
 static void own_items(struct pool *pool, struct held *list, uint32_t room)
 {
     size_t bytes = room * sizeof *list;
@@ -308,7 +315,7 @@ static struct value value_of_list(const struct held *list, struct work *work)
     return items == NULL ? value_null() : value_array(items, list->length);
 }
 
-/* ---- reading --------------------------------------------------------------------------------------------------------------- */
+/* ---- Reading values ---- */
 struct value held_get_any(const struct held *held, struct work *work)
 {
     if (held->form == HELD_LIST) return value_of_list(held, work);
@@ -319,7 +326,7 @@ struct value held_get_any(const struct held *held, struct work *work)
     uint32_t count;
     bool is_read = bytes_take(&in, &count, sizeof count);
     if (is_read) is_read = held->kind == VALUE_ARRAY ? read_array(work, &in, count, &v) : read_members(work, &in, count, held->has_time, &v);
-    return is_read ? v : value_null();                      /* false: no memory left for this input */
+    return is_read ? v : value_null(); /* Decoding fails only if the memory budget is exhausted. */
 }
 
 const struct value *held_items(const struct held *array, struct work *work, uint32_t *count)
@@ -332,7 +339,7 @@ const struct value *held_items(const struct held *array, struct work *work, uint
     return items;
 }
 
-/* ---- as bytes -------------------------------------------------------------------------------------------------------------- */
+/* ---- Serializing retained values ---- */
 void held_write(const struct held *held, struct bytes_buffer *out)
 {
     if (held->form == HELD_LIST) {
@@ -379,10 +386,11 @@ bool held_read(struct pool *pool, struct held *held, struct bytes *in)
     return tag == LIST_TAG ? read_list(pool, held, in) : read_one(pool, held, tag, in);
 }
 
-/* ---- bytes that somebody else wrote ------------------------------------------------------------------------------------------ */
-#define DEPTH_MAX (2 * VALUE_DEPTH_MAX)       /* operators keep values in arrays of their own */
+/* ---- Validating snapshot data ---- */
+#define DEPTH_MAX (2 * VALUE_DEPTH_MAX) /* Operators add nesting levels when they store values in arrays. */
 
-static bool is_plain(struct text text)                      /* stands in JSON as it is */
+/* Returns true if the string needs no escaping in JSON. */
+static bool is_plain(struct text text)
 {
     for (size_t i = 0; i < text.length; i++)
         if ((uint8_t)text.data[i] < ' ' || text.data[i] == '"' || text.data[i] == '\\') return false;

@@ -1,5 +1,9 @@
-/* Values that outlive the turn in which they were made: 16 bytes in what an operator remembers. Numbers and short texts stand there; a longer
- * text, an array or a map has a piece of memory that copies share. */
+/* Retained values are values stored in operator state, which outlive the input that produced them. They are unrelated
+ * to MQTT retained messages.
+ *
+ * A retained value occupies 16 bytes. Scalars and short strings are stored inline. Longer strings, arrays and maps are
+ * stored in a reference-counted block, which must be released to the pool that it came from. Use these functions only
+ * on the pipeline's thread. */
 #pragma once
 
 #include "common/base/bytes.h"
@@ -9,17 +13,17 @@
 #define HELD_TEXT_BYTES 8u
 
 enum held_form {
-    HELD_PLAIN,               /* no text, or a short one in `text` */
-    HELD_SHARED,              /* the text stands in `block` */
-    HELD_LIST,                /* an array: its items are held in `block`, each on its own */
+    HELD_PLAIN, /* A scalar, or up to RETAINED_INLINE_BYTES of data in `text`. */
+    HELD_SHARED, /* The data is in the reference-counted `block`. */
+    HELD_LIST, /* An array whose elements are separate retained values in `block`. */
 };
 struct held_block;
-struct held {                 /* zeroed is null */
-    uint8_t kind;             /* enum value_kind */
-    uint8_t form;             /* enum held_form */
-    bool has_time;            /* as in struct value */
-    bool is_source;           /* the same; an array or map that is none stands there as value_write writes it */
-    uint32_t length;          /* of the text; items of a list */
+struct held { /* A zeroed struct is the null value. */
+    uint8_t kind; /* An enum value_kind. */
+    uint8_t form; /* An enum retained_form. */
+    bool has_time; /* See value.has_time. */
+    bool is_source; /* See value.is_source. If false, the elements of an array or map are in value_write() format. */
+    uint32_t length; /* Data length in bytes, or the number of elements of a list. */
     union {
         bool boolean;
         int64_t integer;
@@ -29,22 +33,24 @@ struct held {                 /* zeroed is null */
     };
 };
 
-/* A field that an event did not have is not the same as null: a bare name looks for the next part that has it. */
+/* Marker for a field that an event did not have. It differs from null because an unqualified field name in a join or
+ * match resolves to the first event that has the field. */
 static inline struct value held_missing(void) { return (struct value){ .kind = VALUE_UNSET }; }
 static inline bool held_is_missing(const struct held *held) { return held->kind == VALUE_UNSET && held->length == 0; }
-/* Most are numbers: those need no call. */
+/* Returns true for the types whose value fits in one word. */
 static inline bool held_is_scalar(uint8_t kind)
 {
     return (1u << kind & (1u << VALUE_NULL | 1u << VALUE_BOOL | 1u << VALUE_INT | 1u << VALUE_FLOAT | 1u << VALUE_TIMESTAMP | 1u << VALUE_DURATION)) != 0;
 }
 void held_set_any(struct pool *pool, struct held *held, struct work *work, struct value v);
+/* Replaces the retained value with a copy of `v`. */
 static inline void held_set(struct pool *pool, struct held *held, struct work *work, struct value v)
 {
     if (value_is_number(v) && held->form == HELD_PLAIN) *held = (struct held){ .kind = v.kind, .integer = v.integer };
     else held_set_any(pool, held, work, v);
 }
 struct value held_get_any(const struct held *held, struct work *work);
-/* What it holds; text is borrowed until `held` changes. */
+/* Returns the stored value. Strings in the result are valid until the retained value changes. */
 static inline struct value held_get(const struct held *held, struct work *work)
 {
     if (LIKELY(held_is_scalar(held->kind))) return (struct value){ .kind = held->kind, .integer = held->integer };
@@ -52,30 +58,38 @@ static inline struct value held_get(const struct held *held, struct work *work)
     if (!is_short_text) return held_get_any(held, work);
     return (struct value){ .kind = held->kind, .is_source = held->is_source, .count = held->length, .string = held->text };
 }
-static inline struct value held_get_field(const struct held *held, struct work *work)         /* a missing one is null */
+/* Like retained_get(), but returns null for a missing field. */
+static inline struct value held_get_field(const struct held *held, struct work *work)
 {
     return held_is_missing(held) ? value_null() : held_get(held, work);
 }
-/* An array that grows at its end and loses at its front; null is an empty one. */
+/* These functions use an array as a queue. retained_push() appends an element and treats null as an empty array.
+ * retained_shift() removes the first `count` elements. */
 void held_push(struct pool *pool, struct held *array, struct work *work, struct value v);
 void held_shift(struct pool *pool, struct held *array, struct work *work, uint32_t count);
-/* All of them, also more than a value can have. NULL: there are none, or no memory is left for this input. */
+/* Decodes all elements of a queue, even beyond the size limit of VPL arrays. Returns NULL if the queue is null or the
+ * memory budget is exhausted. */
 const struct value *held_items(const struct held *array, struct work *work, uint32_t *count);
-/* If no value has one, those that go need not be looked at: they are old, and would have to come from memory for that. */
+/* Returns false if no value in the pool has a block. Old values can then be discarded without reading them, which
+ * avoids cache misses. */
 static inline bool held_may_have_block(const struct pool *pool) { return UNLIKELY(pool->blocks > 0); }
-void held_release(struct pool *pool, const struct held *held);                  /* of one that is not plain, and is not used again */
-static inline void held_release_all(struct pool *pool, const struct held *values, uint32_t count)     /* plain or not; they are left as they are */
+/* Drops the block reference of a non-inline value. The value must not be used afterwards. */
+void held_release(struct pool *pool, const struct held *held);
+/* Drops the block references, if any, of `count` values. Does not reset the values to null. */
+static inline void held_release_all(struct pool *pool, const struct held *values, uint32_t count)
 {
     if (!held_may_have_block(pool)) return;
     for (const struct held *end = values + count; values < end; values++)
         if (values->form != HELD_PLAIN) held_release(pool, values);
 }
-static inline void held_clear(struct pool *pool, struct held *held)             /* null again */
+/* Releases the value and resets it to null. */
+static inline void held_clear(struct pool *pool, struct held *held)
 {
     if (UNLIKELY(held->form != HELD_PLAIN)) held_release(pool, held);
     *held = (struct held){ 0 };
 }
-void held_share(struct pool *pool, const struct held *copy);                    /* the bytes of one that is not plain were copied here */
+/* Adds a block reference after a non-inline value has been copied bytewise. */
+void held_share(struct pool *pool, const struct held *copy);
 static inline void held_copy(struct pool *pool, struct held *held, const struct held *from)
 {
     struct held copy = *from;
@@ -84,21 +98,25 @@ static inline void held_copy(struct pool *pool, struct held *held, const struct 
     *held = copy;
 }
 
-/* ---- lists: arrays that change anywhere, item by item (not by held_push and held_shift); null is an empty one ---- */
+/* Lists are arrays that support insertion at any position. Null is an empty list. Do not use retained_push() or
+ * retained_shift() on a list. */
 uint32_t held_list_count(const struct held *list);
 const struct held *held_list_item(const struct held *list, uint32_t at);
-/* A new item, null for now, at `at` < max. If there were `max`, the last one goes. */
+/* Inserts a null element at index `at`, which must be less than `max`, and returns it. If the list already has `max`
+ * elements, the last one is dropped. */
 struct held *held_list_insert(struct pool *pool, struct held *list, uint32_t at, uint32_t max);
 
-/* ---- as bytes: equal values made in the same way have equal bytes ---- */
+/* Serializes a retained value. Equal values that were built in the same way produce identical bytes. */
 void held_write(const struct held *held, struct bytes_buffer *out);
-/* False: these are no such bytes. Takes them from the front of *in. */
+/* Deserializes a retained value and advances *in past it. Returns false if the data is malformed. */
 MUST_CHECK bool held_read(struct pool *pool, struct held *held, struct bytes *in);
-/* held_read takes what an operator may keep for itself, too. Is this a value, as a program and its outputs can have it? */
+/* Returns true if the retained value is a valid VPL value. This check is needed after retained_read(), which also
+ * accepts the internal data of operators. */
 bool held_is_value(const struct held *held);
 bool held_are_values(const struct held *values, uint32_t count);
 void value_write(struct work *work, struct value v, struct bytes_buffer *out);
-/* Texts are borrowed from *in. */
+/* Deserializes a value written by value_write(). Strings borrow from *in. Returns false if the data is malformed or the
+ * memory budget is exhausted. */
 MUST_CHECK bool value_read(struct work *work, struct bytes *in, struct value *out);
-/* Goes behind a value as value_write writes it. False: these bytes are none. */
+/* Validates a value written by value_write() and advances *in past it. Returns false if the data is malformed. */
 MUST_CHECK bool value_skip(struct bytes *in);

@@ -1,11 +1,13 @@
+/* Converts events to retained values and back. */
 #include "worker/engine/held_event.h"
 
-/* ---- keeping ---- */
+/* ---- Storing events ---- */
 static bool is_within(struct text part, struct text whole)
 {
     return part.data >= whole.data && part.data + part.length <= whole.data + whole.length;
 }
-/* An original event is read again from its payload, unless it was read from something else: see format: "value" (docs/vpl.md 6.2). */
+/* Returns the value for RETAINED_EVENT_SOURCE. An original event is normally parsed again from its payload. With
+ * format: "value", the generated JSON text has to be stored as well. */
 static struct value source_of(const struct event *event)
 {
     if (event->kind == EVENT_BUILT) return value_bool(event->has_parts);
@@ -33,7 +35,8 @@ static struct value value_of_row(struct work *work, const struct event_found *fo
     for (uint32_t i = 0; values != NULL && i < lookup->columns_count; i++) values[i] = found->row[lookup->places[i]];
     return values == NULL ? value_null() : value_array(values, lookup->columns_count);
 }
-/* Lookup, row, lookup, row ..., the newest first; no row is null. */
+/* Encodes the lookup results as an array of alternating lookup ids and rows, newest first. The row is null if the
+ * lookup found no match. */
 static struct value value_of_found(struct pipeline *p, const struct event *event)
 {
     struct work *work = &p->vm.work;
@@ -52,7 +55,8 @@ void held_event_set(struct pipeline *p, struct stage *stage, struct held *values
     struct pool *pool = &stage->store.pool;
     struct work *work = &p->vm.work;
     p->is_kept = true;
-    uint64_t steps_left = work_suspend(work);               /* keeping an event must not change what the program computes */
+    /* Storing an event is free, so that it cannot affect the program's results. */
+    uint64_t steps_left = work_suspend(work);
     held_set(pool, &values[HELD_EVENT_TEXT], work, text_of_event(work, event));
     held_set(pool, &values[HELD_EVENT_TYPE], work, value_string(event->type));
     held_set(pool, &values[HELD_EVENT_TIME], work, value_int(event->time_ms));
@@ -62,7 +66,7 @@ void held_event_set(struct pipeline *p, struct stage *stage, struct held *values
     work_resume(work, steps_left);
 }
 
-/* ---- giving back ---- */
+/* ---- Restoring events ---- */
 static bool read_original(struct pipeline *p, const struct held *values, struct event *event, struct scan_value *found)
 {
     const struct held *held = &values[HELD_EVENT_SOURCE];
@@ -142,7 +146,8 @@ bool held_event_get(struct pipeline *p, const struct held *values, struct event 
     return is_read;
 }
 static bool is_container(const struct held *held, uint8_t kind) { return held->kind == kind && !held->is_source && held_is_value(held); }
-/* The payload of an original event may be any bytes, if something else was read instead. */
+/* Checks the types of the stored values. The payload of an original event may be arbitrary bytes if the event was
+ * parsed from separate JSON text. */
 static bool has_good_kinds(const struct held *values)
 {
     const struct held *text = &values[HELD_EVENT_TEXT], *source = &values[HELD_EVENT_SOURCE], *found = &values[HELD_EVENT_FOUND];
@@ -162,7 +167,8 @@ bool held_event_is_good(struct pipeline *p, const struct held *values)
 void held_event_pass(struct pipeline *p, struct stage *stage, struct key key, const struct held *values)
 {
     struct event event;
-    if (!held_event_get(p, values, &event)) return;         /* no memory left for this turn: counted there */
+    /* The memory budget is exhausted. The allocator has already counted the fault. */
+    if (!held_event_get(p, values, &event)) return;
     struct text topic = value_text(held_get(&values[HELD_EVENT_TOPIC], &p->vm.work));
     struct text_builder its_topic = { .data = (char *)(uintptr_t)topic.data, .length = topic.length };
     const struct text_builder *topic_before = p->vm.topic;

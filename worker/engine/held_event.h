@@ -1,24 +1,31 @@
-/* Events that outlive the turn in which they came: windows without aggregate, debounce, throttle, joins and sequences keep them. An original one
- * leaves later as the bytes that came in, too. */
+/* Stores complete events in operator state, for debounce, throttle and windows without aggregates. An original event is
+ * later published with its original payload. Use these functions only on the pipeline's thread. */
 #pragma once
 
 #include "worker/engine/streams.h"
 
-enum held_event {             /* values of a record that are an event; null: there is none */
-    HELD_EVENT_TEXT,          /* original: its payload; injected: its fields as they came; built: its fields */
+/* Indexes of the retained values that represent one event. All values are null if no event is stored. */
+enum held_event {
+    /* The payload of an original event, the JSON fields of an injected event, or the field map of a built event. */
+    HELD_EVENT_TEXT,
     HELD_EVENT_TYPE,
     HELD_EVENT_TIME,
     HELD_EVENT_TOPIC,
-    HELD_EVENT_SOURCE,        /* original: what was read instead of the payload; true: the payload, but not as an envelope. Built: has it parts? */
-    HELD_EVENT_FOUND,         /* what was looked up for it */
+    /* For a built event, the has_parts flag. For an original event, this value specifies how to parse it again:
+     * - null means that the payload is an envelope.
+     * - true means that the payload is a flat object.
+     * - A string is the JSON text to parse instead of the payload. */
+    HELD_EVENT_SOURCE,
+    HELD_EVENT_FOUND, /* The event's lookup results. */
     HELD_EVENT_VALUES
 };
 
-/* The current event of the pipeline. */
+/* Copies the event and the current topic into `values`, using the stage's pool. */
 void held_event_set(struct pipeline *p, struct stage *stage, struct held *values, const struct event *event);
-/* As it came, in memory of the current turn. False: there is none left. */
+/* Reconstructs the event, which borrows from `values` and the work arena. Returns false if the memory budget is
+ * exhausted or the data is invalid. */
 MUST_CHECK bool held_event_get(struct pipeline *p, const struct held *values, struct event *event);
-/* Read from bytes that somebody else wrote: is it an event, or none? */
+/* Returns true if values that were read from a snapshot are a valid event or are empty. */
 bool held_event_is_good(struct pipeline *p, const struct held *values);
-/* It leaves the stage as if it came now; with the time that it had. */
+/* Sends the stored event downstream of the stage, with its original time and topic. */
 void held_event_pass(struct pipeline *p, struct stage *stage, struct key key, const struct held *values);

@@ -1,10 +1,11 @@
-/* One message: which sources it came through, what events it holds, of which type they are, and who takes them. */
+/* Processes one input message. Matches it to sources, splits it into events, determines their types and delivers them
+ * to streams. */
 #include "worker/engine/reason.h"
 
 const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = { "malformed_json", "not_an_object", "invalid_utf8", "too_deep",
                                                                       "too_large", "no_time", "time_ahead" };
 
-/* ---- sources ---- */
+/* ---- Matching and delivery ---- */
 static inline void catch_up(struct pipeline *p, uint64_t now_ms)
 {
     if (UNLIKELY((int64_t)now_ms >= p->due_ms)) pipeline_advance(p, now_ms);
@@ -30,7 +31,7 @@ static void end_input(struct pipeline *p, struct pipeline_result *result)
     if (result->fate == PIPELINE_PASSED && result->outputs == 0) p->counters.events_held++;
 }
 
-/* Marks the sources that the message came through; false if it came through none. One topic often comes many times in a row. */
+/* The previous match is reused because consecutive messages often have the same topic. */
 bool input_match(struct pipeline *p, uint32_t route, struct text topic)
 {
     bool is_same = route == p->matched_route && text_equal_short(topic, text_builder_view(&p->matched_topic));
@@ -78,14 +79,14 @@ static void reject(struct pipeline *p, enum scan_status status, struct text payl
     input_reject(p, status - SCAN_MALFORMED, payload, result);
 }
 
-__attribute__((noinline)) static struct route *search_route(struct pipeline *p, struct text type)
+__attribute__((noinline)) static struct type_route *search_route(struct pipeline *p, struct text type)
 {
     for (uint32_t i = 0; i < p->program->types_count; i++)
         if (text_equal(p->routes[i].type, type)) return p->last_route = &p->routes[i];
     return NULL;
 }
 
-static inline struct route *find_route(struct pipeline *p, struct text type)
+static inline struct type_route *find_route(struct pipeline *p, struct text type)
 {
     return LIKELY(p->last_route != NULL && text_equal_short(p->last_route->type, type)) ? p->last_route : search_route(p, type);
 }
@@ -95,7 +96,7 @@ static inline bool takes(const struct feed *feed)
     return feed->source == NULL || feed->source->is_matched;
 }
 
-/* False if the feed does not take what came through these sources. */
+/* Delivers the event to one feed. Returns false if the feed's source does not match the message. */
 static inline bool deliver_to(struct pipeline *p, const struct event *event, const struct feed *feed)
 {
     if (UNLIKELY(!takes(feed))) return false;
@@ -114,7 +115,7 @@ static inline bool deliver_to(struct pipeline *p, const struct event *event, con
     return true;
 }
 
-static inline bool deliver_to_all(struct pipeline *p, const struct event *event, const struct route *route)
+static inline bool deliver_to_all(struct pipeline *p, const struct event *event, const struct type_route *route)
 {
     const struct feed *feed = route->feeds, *end = feed + route->feeds_count;
     bool is_taken = false;
@@ -122,7 +123,7 @@ static inline bool deliver_to_all(struct pipeline *p, const struct event *event,
     return is_taken;
 }
 
-__attribute__((noinline)) static bool deliver_to_candidates(struct pipeline *p, const struct event *event, const struct route *route)
+__attribute__((noinline)) static bool deliver_to_candidates(struct pipeline *p, const struct event *event, const struct type_route *route)
 {
     bool is_taken = false;
     uint32_t feed;
@@ -130,7 +131,8 @@ __attribute__((noinline)) static bool deliver_to_candidates(struct pipeline *p, 
     feed_index_find(route->index, &p->vm, event);
     work_resume(&p->vm.work, steps_left);
     while (feed_index_next(route->index, &feed)) is_taken |= deliver_to(p, event, &route->feeds[feed]);
-    for (uint32_t i = 0; i < route->feeds_count && !is_taken; i++) is_taken = takes(&route->feeds[i]);   /* and filtered it */
+    /* If the index excluded a matching feed, the event counts as filtered rather than unrouted. */
+    for (uint32_t i = 0; i < route->feeds_count && !is_taken; i++) is_taken = takes(&route->feeds[i]);
     return is_taken;
 }
 
@@ -141,7 +143,8 @@ static inline void find_fate(struct pipeline *p, bool is_taken, uint64_t faults_
     if (is_taken && result->fate == PIPELINE_FAILED) result->reason = reason_of_failure(p, faults > 0);
 }
 
-/* Where streams share a topic by type, some types arrive later than others. Wait for this many messages. */
+/* When several event types share a topic, a source's own type may take a while to appear. Report a mismatch only after
+ * this many messages have gone to other streams. */
 #define MISMATCH_ROUTED_MIN 100u
 
 __attribute__((noinline)) static void record_mismatch(struct pipeline *p, struct source *source)
@@ -151,7 +154,7 @@ __attribute__((noinline)) static void record_mismatch(struct pipeline *p, struct
     if (p->matched_route == PIPELINE_INJECTED || from->is_value != p->rest.is_value) return;
     struct text type = p->original.scan.type.text;
     if (from->naming == PROGRAM_NAMED_BY_MEMBER) type = p->values[p->program->paths[from->type_path].field].text;
-    const struct route *route = find_route(p, type);
+    const struct type_route *route = find_route(p, type);
     bool is_routed = false;
     for (uint32_t i = 0; route != NULL && i < route->feeds_count; i++) is_routed |= takes(&route->feeds[i]);
     if (is_routed && ++mismatch->routed_count < MISMATCH_ROUTED_MIN) return;
@@ -167,18 +170,18 @@ static inline void count_at_source(struct pipeline *p, struct source *source, bo
     else if (source->mismatch.state == MISMATCH_WATCHING) record_mismatch(p, source);
 }
 
-static inline void count_input(struct pipeline *p, struct route *route)
+static inline void count_input(struct pipeline *p, struct type_route *route)
 {
     count(&route->events, 1);
     for (struct source **source = p->counted, **end = source + p->counted_count; source != end; source++)
         count_at_source(p, *source, &p->routes[(*source)->type] == route);
 }
 
-static inline void deliver(struct pipeline *p, struct event *event, struct route *route, struct pipeline_result *result)
+static inline void deliver(struct pipeline *p, struct event *event, struct type_route *route, struct pipeline_result *result)
 {
     uint64_t faults = p->vm.work.faults;
     count_input(p, route);
-    event->type = route->type;                              /* the same bytes */
+    event->type = route->type; /* Use the program's copy of the type name. */
     bool is_taken = LIKELY(route->index == NULL) ? deliver_to_all(p, event, route) : deliver_to_candidates(p, event, route);
     find_fate(p, is_taken, faults, result);
 }
@@ -188,10 +191,10 @@ static struct text type_text(struct pipeline *p, const struct scan_value *type)
     return value_text(value_of_scan(&p->vm.work, type));
 }
 
-/* ---- of which type an input is (6.2) ---- */
+/* ---- Determining the event type ---- */
 struct naming {
-    bool is_named;            /* the message says its type */
-    struct route *route;      /* of that type; NULL: the program does not know it */
+    bool is_named; /* The message specifies its type. */
+    struct type_route *route; /* The entry for the specified type. NULL if the program does not define it. */
 };
 
 static bool is_name(const struct scan_value *value)
@@ -199,7 +202,8 @@ static bool is_name(const struct scan_value *value)
     return (value->kind == SCAN_STRING || value->kind == SCAN_ESCAPED) && value->text.length > 0;
 }
 
-/* `event_type` always says the type; `type` only if the program knows the name: devices write there what they like. */
+/* Returns true if the message has a non-empty `event_type`, which always specifies the type. A `type` field counts only
+ * if it names a type in the program, because devices also use that field for other purposes. */
 __attribute__((noinline)) static bool has_event_type(struct text source)
 {
     struct scan_value type = scan_member(text_trim(source), TEXT("event_type"));
@@ -210,15 +214,16 @@ static struct naming read_naming(struct pipeline *p, struct text source)
 {
     const struct scan_value *type = &p->original.scan.type;
     if (type->kind == SCAN_MISSING) return (struct naming){ .is_named = false };
-    struct route *route = find_route(p, type_text(p, type));
+    struct type_route *route = find_route(p, type_text(p, type));
     return (struct naming){ .is_named = route != NULL || has_event_type(source), .route = route };
 }
 
-/* What the message is for a source. NULL: nothing that the program knows. */
-static struct route *route_for(struct pipeline *p, const struct source *source, const struct naming *naming)
+/* Determines the message's type according to the rules of one source. Returns NULL if the program does not define that
+ * type. */
+static struct type_route *route_for(struct pipeline *p, const struct source *source, const struct naming *naming)
 {
     const struct program_from *from = source->from;
-    struct route *own = &p->routes[source->type];
+    struct type_route *own = &p->routes[source->type];
     if (from->is_value || from->naming == PROGRAM_NAMED_BY_NONE) return own;
     if (from->naming == PROGRAM_NAMED_AS_USUAL) return naming->is_named ? naming->route : own;
     const struct scan_value *member = &p->values[p->program->paths[from->type_path].field];
@@ -231,19 +236,20 @@ static void ask_sources(struct pipeline *p, const struct naming *naming)
     for (uint32_t i = 0; i < p->sources_count; i++) {
         struct source *source = &p->sources[i];
         bool is_asked = source->is_matched && source->from->is_value == p->rest.is_value;
-        struct route *route = is_asked ? route_for(p, source, naming) : NULL;
+        struct type_route *route = is_asked ? route_for(p, source, naming) : NULL;
         source->is_taking = route == &p->routes[source->type];
         if (LIKELY(route != NULL)) route->is_met = true;
     }
     for (uint32_t i = 0; i < p->sources_count; i++) {
-        struct route *route = p->sources[i].is_earlier && p->sources[i].from->is_value == p->rest.is_value ? route_for(p, &p->sources[i], naming) : NULL;
+        struct type_route *route = p->sources[i].is_earlier && p->sources[i].from->is_value == p->rest.is_value ? route_for(p, &p->sources[i], naming) : NULL;
         if (LIKELY(route != NULL)) route->is_met = false;
     }
     for (uint32_t i = 0; i < p->program->types_count; i++) count(&p->routes[i].events, p->routes[i].is_met);
     for (uint32_t i = 0; i < p->counted_count; i++) count_at_source(p, p->counted[i], p->counted[i]->is_taking);
 }
 
-/* The message may be of several types: each stream gets it as what it asks for, in declaration order. */
+/* Delivers a message whose type depends on the source. Each accepting stream receives it as the type that the stream
+ * reads, in declaration order. */
 __attribute__((noinline)) static void deliver_to_each(struct pipeline *p, const struct naming *naming, struct pipeline_result *result)
 {
     struct event *event = &p->original;
@@ -251,7 +257,7 @@ __attribute__((noinline)) static void deliver_to_each(struct pipeline *p, const 
     bool is_taken = false;
     ask_sources(p, naming);
     for (const struct feed *feed = p->feeds, *end = feed + p->feeds_count; feed < end; feed++) {
-        const struct route *route = &p->routes[feed->type];
+        const struct type_route *route = &p->routes[feed->type];
         if (feed->source == NULL ? !route->is_met : !feed->source->is_taking) continue;
         event->type = route->type;
         is_taken |= deliver_to(p, event, feed);
@@ -259,12 +265,13 @@ __attribute__((noinline)) static void deliver_to_each(struct pipeline *p, const 
     find_fate(p, is_taken, faults, result);
 }
 
-/* `data` is an envelope's only beside a type. */
+/* Scans the message again as a flat object. A `data` field indicates an envelope only if the message also specifies a
+ * type. */
 __attribute__((noinline)) static void read_flat(struct pipeline *p, struct text source)
 {
     struct scan_event *scan = &p->original.scan;
     enum scan_status status = scan_fields(p->keys, source, &scan->body, p->values);
-    INVARIANT(status == SCAN_OK);                           /* as before */
+    INVARIANT(status == SCAN_OK); /* The same text has already been scanned successfully. */
     scan->timestamp.kind = SCAN_MISSING;
     scan->is_envelope = false;
 }
@@ -273,21 +280,22 @@ __attribute__((noinline)) static void deliver_unnamed(struct pipeline *p, struct
 {
     struct naming naming = read_naming(p, source);
     if (!naming.is_named && p->original.scan.is_envelope) read_flat(p, source);
-    struct route *route = naming.is_named ? naming.route : p->plain;
+    struct type_route *route = naming.is_named ? naming.route : p->plain;
     if (p->has_own_rules || (route == NULL && !naming.is_named)) deliver_to_each(p, &naming, result);
     else if (LIKELY(route != NULL)) deliver(p, &p->original, route, result);
     else for (uint32_t i = 0; i < p->counted_count; i++) count_at_source(p, p->counted[i], false);
     if (route == NULL && naming.is_named && result->fate == PIPELINE_UNROUTED) result->unknown_type = p->original.scan.type.text;
 }
 
-/* Of a message that says its type in the usual way; else NULL. */
-static inline struct route *usual_route(struct pipeline *p)
+/* Fast type lookup for a message that names a known type and has no per-source rules. Returns NULL in all other
+ * cases. */
+static inline struct type_route *usual_route(struct pipeline *p)
 {
     const struct scan_value *type = &p->original.scan.type;
     return type->kind == SCAN_STRING && !p->has_own_rules ? find_route(p, type->text) : NULL;
 }
 
-/* ---- reading ---- */
+/* ---- Parsing payloads ---- */
 static void read_number(const struct pipeline *p, struct pipeline_result *result)
 {
     const struct scan_value *value = &p->values[p->sequence_field];
@@ -303,13 +311,14 @@ static void read_element(struct pipeline *p, struct pipeline_result *result)
 {
     struct scan_value element;
     bool is_there = scan_next_element(&p->rest.elements, &element);
-    INVARIANT(is_there);                                    /* they were counted */
+    INVARIANT(is_there); /* open_array() has counted the elements. */
     p->rest.elements_count--;
     read_again(p, element.text, element.text, result);
     result->has_more = p->rest.elements_count > 0 || p->rest.has_value;
 }
 
-/* An array of objects is that many events. SCAN_NOT_OBJECT: it holds something else, too, or is no array. */
+/* Prepares to read an array of objects as one event per element. Returns SCAN_NOT_OBJECT if the text is not such an
+ * array. */
 static enum scan_status open_array(struct pipeline *p, struct text source)
 {
     struct scan_value root, element;
@@ -323,7 +332,8 @@ static enum scan_status open_array(struct pipeline *p, struct text source)
     return SCAN_OK;
 }
 
-/* What is no JSON object: an array of them, an object behind a byte order mark, or no event. */
+/* Handles a payload that did not scan as a JSON object. It may be an array of objects or start with a byte order mark.
+ * Any other payload is rejected. */
 __attribute__((noinline)) static void read_other(struct pipeline *p, enum scan_status status, struct text source, struct text payload,
                                                  struct pipeline_result *result)
 {
@@ -334,12 +344,12 @@ __attribute__((noinline)) static void read_other(struct pipeline *p, enum scan_s
     }
     if (status == SCAN_NOT_OBJECT) status = open_array(p, source);
     if (status == SCAN_OK && p->rest.elements_count > 0) read_element(p, result);
-    else if (status == SCAN_OK) result->fate = PIPELINE_FILTERED;               /* [] */
+    else if (status == SCAN_OK) result->fate = PIPELINE_FILTERED; /* The array is empty. */
     else reject(p, status, payload, result);
 }
 
-/* `route`: its usual_route. */
-static inline void run_original(struct pipeline *p, struct route *route, struct text source, struct text payload, int64_t time_ms,
+/* Delivers a scanned message. `route` must be the result of find_type_route_fast(). */
+static inline void run_original(struct pipeline *p, struct type_route *route, struct text source, struct text payload, int64_t time_ms,
                                 struct pipeline_result *result)
 {
     p->original.time_ms = time_ms;
@@ -349,11 +359,11 @@ static inline void run_original(struct pipeline *p, struct route *route, struct 
     else deliver_unnamed(p, source, result);
 }
 
-/* ---- by its own time ---- */
+/* ---- Injected events and event time ---- */
 __attribute__((noinline)) static void run_injected(struct pipeline *p, struct text type, int64_t time_ms, struct pipeline_result *result)
 {
     struct event event = p->original;
-    struct route *route = find_route(p, type);
+    struct type_route *route = find_route(p, type);
     event.kind = EVENT_INJECTED;
     event.time_ms = time_ms;
     stream_forget_values(p);
@@ -361,7 +371,7 @@ __attribute__((noinline)) static void run_injected(struct pipeline *p, struct te
     else result->unknown_type = type;
 }
 
-/* The event that was read last goes to its streams. */
+/* Delivers the most recently scanned event to its streams. */
 __attribute__((noinline)) static void input_run(struct pipeline *p, const struct arrival *arrival, int64_t time_ms, struct pipeline_result *result)
 {
     if (arrival->type.length > 0) run_injected(p, arrival->type, time_ms, result);
@@ -383,15 +393,16 @@ bool input_can_run_again(struct pipeline *p, const struct arrival *arrival)
 
 void input_run_again(struct pipeline *p, uint32_t route, struct text topic, const struct arrival *arrival, int64_t time_ms)
 {
-    struct pipeline_result result;                          /* nobody waits for it any more */
+    struct pipeline_result result; /* Discarded, because the outcome was reported when the event was buffered. */
     (void)input_match(p, route, topic);
     p->vm.topic = &p->matched_topic;
     bool is_event = input_can_run_again(p, arrival);
-    INVARIANT(is_event);                                    /* as when it came */
+    INVARIANT(is_event); /* The event was validated before it was buffered. */
     input_run(p, arrival, time_ms, &result);
 }
 
-/* Marks those that take the event; the first of them says where its time stands. NULL: none does. */
+/* Marks the sources that accept the event. Returns the first one, whose `time:` expression applies, or NULL if there is
+ * none. */
 __attribute__((noinline)) static struct source *timing_source(struct pipeline *p, const struct arrival *arrival)
 {
     bool is_injected = arrival->type.length > 0;
@@ -417,7 +428,7 @@ __attribute__((noinline)) static void see_time(struct pipeline *p, const struct 
 
 __attribute__((noinline)) static void take_timed(struct pipeline *p, const struct arrival *arrival, struct pipeline_result *result)
 {
-    struct route *route = arrival->type.length > 0 ? NULL : usual_route(p);
+    struct type_route *route = arrival->type.length > 0 ? NULL : usual_route(p);
     bool are_all = route != NULL && route == p->plain;
     for (struct source **one = p->counted, **end = one + p->counted_count; are_all && one != end; one++) (*one)->is_taking = true;
     struct source *source = are_all ? p->counted[0] : timing_source(p, arrival);
@@ -426,7 +437,8 @@ __attribute__((noinline)) static void take_timed(struct pipeline *p, const struc
     else input_run(p, arrival, p->vm.now_ms, result);
 }
 
-/* `source` is the event in `payload`, which it is published as. */
+/* Scans and processes one event. The source text is parsed, and the payload is published if the event is
+ * forwarded unchanged. */
 __attribute__((always_inline)) static inline void read_original(struct pipeline *p, struct text source, struct text payload, struct pipeline_result *result)
 {
     enum scan_status status = scan_event(p->keys, source, &p->original.scan, p->values);
@@ -444,13 +456,13 @@ __attribute__((always_inline)) static inline void read_original(struct pipeline 
     else run_original(p, usual_route(p), source, payload, p->vm.now_ms, result);
 }
 
-/* Not the message as it came, but what was found in it; so the usual case needs no call. */
+/* Out-of-line copy of read_original() for the uncommon paths, such as array elements. The common path inlines it. */
 __attribute__((noinline)) static void read_again(struct pipeline *p, struct text source, struct text payload, struct pipeline_result *result)
 {
     read_original(p, source, payload, result);
 }
 
-/* The payload as {"value": payload}: a JSON value, else its text. */
+/* Processes the payload as the event {"value": payload}. A payload that is not valid JSON becomes a string. */
 static void read_value(struct pipeline *p, struct text payload, struct pipeline_result *result)
 {
     struct text source = payload;
@@ -471,7 +483,8 @@ static void read_value(struct pipeline *p, struct text payload, struct pipeline_
     p->rest.is_value = false;
 }
 
-/* Some of these sources want the payload as a value; if others do not, it is two events. */
+/* Reads a message under per-source rules. If only some of its sources use format: "value", the message is processed
+ * once in each format. */
 __attribute__((noinline)) static void read_for_each(struct pipeline *p, struct text payload, struct pipeline_result *result)
 {
     bool has_objects = false;
@@ -506,8 +519,9 @@ void pipeline_input(struct pipeline *p, uint32_t route, struct text topic, struc
 
 void pipeline_next(struct pipeline *p, struct pipeline_result *result)
 {
-    uint64_t output_bytes_left = p->vm.work.output_bytes_left;              /* of the message */
-    if (p->event_time == NULL) catch_up(p, p->counters.last_event_ms);      /* else events that wait would run, and leave it their topic */
+    uint64_t output_bytes_left = p->vm.work.output_bytes_left; /* All events of a message share one output budget. */
+    /* Do not catch up under event time, because released events would overwrite this message's topic. */
+    if (p->event_time == NULL) catch_up(p, p->counters.last_event_ms);
     begin_input(p, p->counters.last_event_ms, result);
     p->vm.work.output_bytes_left = output_bytes_left;
     if (p->rest.elements_count > 0) {

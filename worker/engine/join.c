@@ -1,9 +1,9 @@
-/* Operators that bring events together by a key: .join (docs/vpl.md 8) and .lookup (5.4). Each keeps the newest event of a source for each key. */
+/* The .join and .lookup operators, which correlate events by key. Both store the latest event per source and key. */
 
 #include "common/base/mem.h"
 #include "worker/engine/streams.h"
 
-/* ---- keys ---- */
+/* ---- Keys ---- */
 static struct value read_argument(struct pipeline *p, const struct event *event, const struct program_argument *argument)
 {
     return stage_read(p, event, &argument->code, argument->path);
@@ -12,7 +12,7 @@ static struct key key_of_stage(const struct stage *stage)
 {
     return (struct key){ .data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length };
 }
-/* False: the value belongs to nothing. */
+/* Appends `v` to the stage's key. Returns false for null, which never matches. */
 static bool append_key(struct pipeline *p, struct stage *stage, struct value v)
 {
     if (v.kind == VALUE_NULL) return false;
@@ -20,17 +20,19 @@ static bool append_key(struct pipeline *p, struct stage *stage, struct value v)
     return true;
 }
 
-/* ---- what is kept of events ---- */
+/* ---- Capturing fields ---- */
 static void keep(struct pipeline *p, struct stage *stage, const struct program_capture *captures, uint32_t count, struct cell *cell, uint32_t side,
                  const struct event *event)
 {
-    uint64_t steps_left = work_suspend(&p->vm.work);        /* keeping an event must not change what the program computes */
+    /* Storing an event is free, so that it cannot affect the program's results. */
+    uint64_t steps_left = work_suspend(&p->vm.work);
     for (uint32_t i = 0; i < count; i++)
         if (captures[i].step == side) held_set(&stage->store.pool, &cell->head[i], &p->vm.work, event_capture(&p->vm.work, event, p->program, &captures[i]));
     work_resume(&p->vm.work, steps_left);
 }
 
-/* ---- join: a cell has what was captured of an event of each side, and how long each may be used ---- */
+/* ---- Join ---- */
+/* A join cell holds the captured fields and the expiry time of the latest event from each side. */
 static void join_open(struct stage *stage, struct store_form *form)
 {
     const struct program_join *join = stage->op->join;
@@ -87,7 +89,7 @@ static bool join_take(struct pipeline *p, struct stage *stage, const struct even
     if (is_complete) pass_joined(p, stage, cell);
     return false;
 }
-/* All its events are too old. */
+/* Removes a cell after all of its events have expired. */
 static void join_due(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
     (void)p;
@@ -96,7 +98,8 @@ static void join_due(struct pipeline *p, struct stage *stage, struct cell *cell,
 }
 const struct operator_class join_class = { .open = join_open, .close = join_close, .take = join_take, .due = join_due };
 
-/* ---- lookup: a cell is a row ---- */
+/* ---- Lookup ---- */
+/* A lookup cell holds one table row. */
 static void lookup_open(struct stage *stage, struct store_form *form)
 {
     form->head.values = stage->op->lookup->columns_count;

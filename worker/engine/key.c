@@ -1,3 +1,4 @@
+/* Encodes, decodes and hashes partition keys. */
 #include "worker/engine/key.h"
 
 #include "common/base/limits.h"
@@ -6,10 +7,10 @@
 
 #define INT_LIMIT 9223372036854775808.0                     /* 2^63 */
 
-/* A float that is a whole number is written like the int it equals. */
+/* Converts an integral float to the equal integer so that both have the same encoding. */
 static struct value canonical(struct value v)
 {
-    if (v.kind == VALUE_UNSET) v = value_of_number(value_text(v));             /* of a built event: nobody has read it */
+    if (v.kind == VALUE_UNSET) v = value_of_number(value_text(v)); /* Built events can contain unparsed numbers. */
     bool is_int = v.kind == VALUE_FLOAT && v.number >= -INT_LIMIT && v.number < INT_LIMIT && v.number == (double)(int64_t)v.number;
     return is_int ? value_int((int64_t)v.number) : v;
 }
@@ -22,7 +23,7 @@ static void append_tagged(struct bytes_buffer *memory, uint8_t tag, const void *
     memory->length += length + 1;
 }
 
-/* Members may stand in any order: by name, each name once. */
+/* Map fields are sorted by name so that their order does not affect the key. Names are unique. */
 static bool is_name_before(const void *a, const void *b)
 {
     const struct value_member *x = a, *y = b;
@@ -80,7 +81,8 @@ void key_append(struct work *work, struct bytes_buffer *memory, struct value v)
 struct key key_of_any(struct work *work, struct bytes_buffer *memory, struct value v)
 {
     memory->length = 0;
-    if (v.kind == VALUE_STRING) append_tagged(memory, VALUE_STRING, v.string, v.count);   /* alone it needs no length */
+    /* A single string needs no length prefix. */
+    if (v.kind == VALUE_STRING) append_tagged(memory, VALUE_STRING, v.string, v.count);
     else key_append(work, memory, v);
     size_t length = memory->length;
     bool is_written_otherwise = (v.kind == VALUE_FLOAT && memory->data[0] == VALUE_INT) || v.kind == VALUE_ARRAY || v.kind == VALUE_MAP;
@@ -102,8 +104,8 @@ struct value key_value(struct work *work, struct key key)
     int64_t bits = 0;
     if (key.more > 0) return value_as_written(work, key);
     if (v.kind == VALUE_STRING) return value_string(text_slice(key.data + 1, key.length - 1));
-    if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) {     /* too long to be kept as it was written */
-        work_fault(work, "a key is too long");
+    if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) { /* The original form was too long to be stored with the key. */
+        work_fault(work, "partition key is too long");
         return value_null();
     }
     if (v.kind == VALUE_BOOL) return value_bool(key.data[1] != 0);
@@ -155,7 +157,8 @@ bool key_is_good(struct key key)
     if ((uint8_t)key.data[0] >= VALUE_UNSET) return false;
     if (key.more > 0) return value_skip(&written) && written.length == 0;
     if (key.data[0] == VALUE_STRING) return text_is_utf8(text_slice(key.data + 1, key.length - 1));
-    if (key.data[0] == VALUE_ARRAY || key.data[0] == VALUE_MAP) return true;   /* nobody reads it */
+    /* key_value() does not decode these bytes. */
+    if (key.data[0] == VALUE_ARRAY || key.data[0] == VALUE_MAP) return true;
     if (key.data[0] == VALUE_BOOL) return key.length == 2;
     return value_skip(&scalar) && scalar.length == 0;
 }
@@ -170,7 +173,7 @@ uint64_t key_hash_bytes(struct text bytes, uint64_t left_seed, uint64_t right_se
         memcpy(&b, at + 8, 8);
         hash = key_fold(a ^ secret, b ^ hash);
     }
-    if (left >= 8) {                                        /* two words that may overlap; the length tells them apart */
+    if (left >= 8) { /* The two words may overlap. Mixing in the length below prevents collisions from that. */
         memcpy(&a, at, 8);
         memcpy(&b, at + left - 8, 8);
     } else if (left >= 4) {

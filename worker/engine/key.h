@@ -1,4 +1,5 @@
-/* Partition keys: values that are equal (docs/vpl.md 3.6) have equal bytes, 1 and 1.0 too, so that tables need not know values. */
+/* Encodes values as partition keys. Values that are equal in VPL, such as 1 and 1.0, have the same encoding, so hash
+ * tables only need to compare bytes. A key does not own its data. */
 #pragma once
 
 #include "common/base/bytes.h"
@@ -6,14 +7,17 @@
 
 struct key {
     const char *data;
-    uint32_t length;          /* bytes that are compared; 0: there is no key */
-    uint32_t more;            /* at most UINT16_MAX bytes behind them that say how the value was written, where that differs among equal ones */
+    uint32_t length; /* Number of bytes that are compared. 0 means no key. */
+    /* Number of extra bytes after the key, at most UINT16_MAX. They preserve the original form of the value, such as
+     * 1.0 instead of 1. */
+    uint32_t more;
 };
-/* Of several values together: keys of joins, of `distinct` beside a partition. Appends to `memory`. */
+/* Appends one component of a composite key to `memory`. Used by joins, lookups and `distinct`. */
 void key_append(struct work *work, struct bytes_buffer *memory, struct value v);
-/* Of one value. `memory` is emptied and borrowed as long as the key is used. */
+/* Encodes a single value as a key. Overwrites `memory`, which the key borrows. key_of() does the same with a fast path
+ * for integers. */
 struct key key_of_any(struct work *work, struct bytes_buffer *memory, struct value v);
-#define KEY_NUMBER_BYTES 9u   /* its kind, and a word */
+#define KEY_NUMBER_BYTES 9u /* A type tag and a 64-bit value. */
 static inline struct key key_of(struct work *work, struct bytes_buffer *memory, struct value v)
 {
     uint8_t *data = memory->data;
@@ -23,14 +27,15 @@ static inline struct key key_of(struct work *work, struct bytes_buffer *memory, 
     memory->length = KEY_NUMBER_BYTES;
     return (struct key){ .data = (const char *)data, .length = KEY_NUMBER_BYTES };
 }
-/* The value of a key made by key_of, as it was written. Texts are borrowed from it. */
+/* Decodes a key made by key_of() to the original value. Strings borrow from the key. */
 struct value key_value(struct work *work, struct key key);
-/* Takes what one key_append has written from the front of *in. An array or a map is given as null. False: that is not there. */
+/* Decodes one component written by key_append() and advances *in past it. Arrays and maps are returned as null. Returns
+ * false if the data is malformed. */
 bool key_take(struct bytes *in, struct value *out);
-bool key_is_good(struct key key);              /* read from bytes that somebody else wrote: can key_value take it? */
+bool key_is_good(struct key key); /* Returns true if a key from a snapshot can safely be passed to key_value(). */
 
-/* Multiplies to 128 bits and folds them (Wang Yi, wyhash). */
-#define KEY_ODD_0 UINT64_C(0x9e3779b97f4a7c15)              /* any that look random */
+/* The hash multiplies two words to 128 bits and XORs the halves, as in Wang Yi's wyhash. */
+#define KEY_ODD_0 UINT64_C(0x9e3779b97f4a7c15) /* Arbitrary odd constants with well-mixed bits. */
 #define KEY_ODD_1 UINT64_C(0xd1b54a32d192ed03)
 #define KEY_ODD_2 UINT64_C(0x8cb92ba72f3d8dd7)
 static inline uint64_t key_fold(uint64_t a, uint64_t b)
@@ -38,10 +43,12 @@ static inline uint64_t key_fold(uint64_t a, uint64_t b)
     uint128 product = (uint128)a * b;
     return (uint64_t)product ^ (uint64_t)(product >> 64);
 }
-/* A seed for each factor. Journals hold such hashes (worker/host/recent.c): it is the same in all versions. */
+/* Hashes bytes with one seed per factor of the multiplication. Journals store these hashes for deduplication, so the
+ * result must not change between versions. */
 uint64_t key_hash_bytes(struct text bytes, uint64_t left_seed, uint64_t right_seed);
-/* Keys come from devices: who does not know the seed cannot make them collide. It is in both factors: else a key could make one of them 0, and the other
- * would not count. The first byte is apart as in key_equal. */
+/* Hashes a key. Keys are untrusted, so a secret seed prevents crafted collisions. The seed is mixed into both factors,
+ * because a key could otherwise zero one factor and cancel the other. The tag byte is read separately for the reason
+ * given at key_equal(). */
 static inline uint64_t key_hash(struct key key, uint64_t seed)
 {
     uint64_t number;
@@ -53,7 +60,8 @@ static inline uint64_t key_hash(struct key key, uint64_t seed)
 }
 
 static inline bool key_is_there(struct key key) { return key.length > 0; }
-/* The first byte by itself: so it was written a moment ago, and a processor waits long for a word that it has written in two parts. */
+/* Compares two keys. The tag byte is compared separately because it was just written by a separate store. Loading a
+ * word that spans two recent stores causes a store-forwarding stall. */
 static inline bool key_equal(struct key a, struct key b)
 {
     if (a.length == 0 || b.length == 0) return a.length == b.length;

@@ -1,3 +1,4 @@
+/* Unicode case mapping by binary search in range tables. */
 #include "worker/engine/letter_case.h"
 
 #include "common/base/macros.h"
@@ -20,7 +21,7 @@ static const struct range lower_ranges[] = {
 
 static uint32_t map_point(const struct range *ranges, size_t count, uint32_t point)
 {
-    size_t low = 0, high = count;                           /* the first range whose last point is not below `point` */
+    size_t low = 0, high = count; /* Binary search for the first range that ends at or after `point`. */
     while (low < high) {
         size_t middle = (low + high) / 2;
         if (ranges[middle].last < point) low = middle + 1;

@@ -1,4 +1,5 @@
-/* Simple one-to-one Unicode case mapping, the same on every machine: no locale takes part. */
+/* Simple (one-to-one) Unicode case mapping, independent of the locale. A code point without a mapping is returned
+ * unchanged. Thread-safe. */
 #pragma once
 
 #include <stdbool.h>

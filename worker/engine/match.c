@@ -1,8 +1,11 @@
-/* Sequences (docs/vpl.md, section 9). The rows of a cell are the runs of a partition, oldest first: what they captured, and side by side how far they
- * are. An event is offered to each, then it may begin one; matches leave when all have seen it. Runs never branch.
+/* Sequence pattern matching.
  *
- * What an event means for a step is found out once, however many runs wait there: whether it fits by itself, what it is compared by, what would be
- * kept of it. Most runs then cost one comparison. */
+ * A run is a partial match. Each partition has one cell, whose rows are its runs, oldest first. A row holds the run's
+ * captured values and its progress. An event is first offered to every run, and completed matches are emitted. The
+ * event may then start a new run. Runs never branch.
+ *
+ * Work that depends only on the event is done once per step, regardless of the number of runs. This includes evaluating
+ * event-only conditions and reading the values to compare and capture. Most runs then cost a single comparison. */
 #include <math.h>
 
 #include "common/base/mem.h"
@@ -11,32 +14,32 @@
 
 #define NO_STEP UINT8_MAX
 #define UNPACKED_BYTES_PER_STEP 8u
-#define EXACT_MAX (INT64_C(1) << 53)          /* ints up to here are the same as floats */
+#define EXACT_MAX (INT64_C(1) << 53) /* Integers up to this value convert to double exactly. */
 
-struct run {                  /* all that most events ask for */
-    int64_t ends_ms;          /* the last ms in which it can go on; or STORE_NEVER */
-    double bound;             /* what the next step compares first, if that is a number; else NAN */
-    uint8_t at[PROGRAM_GROUPS_MAX];           /* the last step so far, or NO_STEP */
-    uint16_t input;           /* by which the last event came */
-    bool is_over, is_matched; /* in this turn */
+struct run { /* The progress of a partial match. Most events need only these fields to rule out a run. */
+    int64_t ends_ms; /* The last time at which the run can advance, or STORE_NEVER. */
+    double bound; /* The captured number used in the next step's first comparison. NAN if it is not numeric. */
+    uint8_t at[PROGRAM_GROUPS_MAX]; /* The last matched step of each AND group, or NO_STEP. */
+    uint16_t input; /* The stream input that delivered the run's last event. */
+    bool is_over, is_matched; /* Set only while an event or timer is being processed. */
 };
-struct run_more {             /* behind it, if the match has_more */
+struct run_more { /* Follows struct run in memory if match.has_extra is set. */
     int64_t first_ms, last_ms;
-    uint64_t turn;            /* the input that it took last */
-    uint64_t born;            /* the store's turn in which it began */
+    uint64_t turn; /* The work.input_number of the run's last event. */
+    uint64_t born; /* The store tick at which the run started. */
 };
-struct offer {                /* an event, and what is known of it whatever the run */
+struct offer { /* An event being offered to the runs, with cached results that are the same for all runs. */
     struct pipeline *p;
     struct stage *stage;
     const struct event *event;
     uint32_t input;
     uint64_t steps_asked, steps_fit, negations_asked, negations_fit;
     uint64_t gates_known, shared_known;
-    bool has_taken;           /* the open first loop of a run took it */
-    uint32_t first, end;      /* the runs that have matched or are over stand between these */
+    bool has_taken; /* A run added the event to its leading loop, so the event does not start a new run. */
+    uint32_t first, end; /* Index range that contains all matched or finished runs. */
 };
 
-/* ---- life ---- */
+/* ---- Creation and destruction ---- */
 static void match_open(struct stage *stage, struct store_form *form)
 {
     struct match *m = stage->own = match_create(stage->op->match);
@@ -48,7 +51,7 @@ static int64_t after(int64_t from_ms, int64_t ms) { return ms == STORE_NEVER ? m
 static struct run *run_at(const struct stage *stage, const struct cell *cell, uint32_t index) { return cell_row_bytes(&stage->store, cell, index); }
 static struct run_more *more_of(const struct run *run) { return (struct run_more *)(uintptr_t)(run + 1); }
 
-/* ---- captures ---- */
+/* ---- Captures ---- */
 static struct value read_capture(struct offer *offer, const struct program_capture *capture)
 {
     return event_capture(&offer->p->vm.work, offer->event, offer->p->program, capture);
@@ -56,7 +59,8 @@ static struct value read_capture(struct offer *offer, const struct program_captu
 __attribute__((noinline)) static void make_shared(struct offer *offer, const struct match *m, uint32_t index)
 {
     struct work *work = &offer->p->vm.work;
-    uint64_t steps_left = work_suspend(work);               /* keeping an event must not change what the program computes */
+    /* Storing an event is free, so that it cannot affect the program's results. */
+    uint64_t steps_left = work_suspend(work);
     held_set(&offer->stage->store.pool, &m->shared[index], work, read_capture(offer, &m->program->captures[index]));
     work_resume(work, steps_left);
     offer->shared_known |= UINT64_C(1) << index;
@@ -127,7 +131,7 @@ static inline void capture(struct offer *offer, const struct match *m, struct he
     if (UNLIKELY(m->has_more)) note_time(offer->p, m, run);
 }
 
-/* ---- conditions ---- */
+/* ---- Conditions ---- */
 static uint8_t orders_of(enum predicate_kind kind)
 {
     switch (kind) {
@@ -154,7 +158,8 @@ static inline bool fits_alone(struct offer *offer, const struct program_conditio
     if (condition->predicate != PROGRAM_NONE) return predicate_is_true(p->predicates, &p->vm, predicate_get(p->predicates, condition->predicate));
     return value_is_true(vm_evaluate(&p->vm, &condition->code));
 }
-/* Those that the code reads. The events of a loop are unpacked for each run: that costs steps. False: they are spent. */
+/* Loads the captures that `code` reads into m->given. Decoding the events of a loop costs steps for each run. Returns
+ * false if the step budget is exhausted. */
 static bool give_captures(struct offer *offer, const struct program_code *code, const struct held *row)
 {
     const struct match *m = offer->stage->own;
@@ -181,7 +186,8 @@ static bool fits_captures(struct offer *offer, const struct program_condition *c
     p->vm.given = m->given;
     return value_is_true(vm_evaluate(&p->vm, &condition->rest));
 }
-/* What is said of the event alone is asked once for all runs. */
+/* Tests a condition for one run. The part that depends only on the event is evaluated once and cached in the two
+ * bitmaps. */
 static bool fits(struct offer *offer, const struct program_condition *condition, const struct held *row, uint64_t bit, uint64_t *asked, uint64_t *known)
 {
     if ((*asked & bit) == 0 && fits_alone(offer, condition)) *known |= bit;
@@ -189,17 +195,18 @@ static bool fits(struct offer *offer, const struct program_condition *condition,
     return (*known & bit) != 0 && fits_captures(offer, condition, row);
 }
 
-/* ---- the short way ---- */
-static double next_above(double finite)                     /* nextafter, without its call */
+/* ---- Range prefilters ---- */
+/* Inline equivalent of nextafter(finite, INFINITY). */
+static double next_above(double finite)
 {
     int64_t bits;
-    finite += 0.0;                                          /* -0.0 becomes 0.0 */
+    finite += 0.0; /* Converts -0.0 to 0.0. */
     memcpy(&bits, &finite, sizeof bits);
     bits += bits >> 63 | 1;
     memcpy(&finite, &bits, sizeof bits);
     return finite;
 }
-/* `own` compared with a bound as `kind` says is true for bounds in one range. */
+/* Narrows the prefilter to the run bounds for which the comparison with the event's value is true. */
 static void find_range(struct gate *gate, enum predicate_kind kind, double own)
 {
     if (kind == PREDICATE_GREATER) gate->high = -next_above(-own);
@@ -215,8 +222,9 @@ static inline void make_gate(struct offer *offer, const struct match *m, uint32_
     const struct program_condition *condition = &next->condition;
     struct gate *gate = &m->gates[at];
     offer->gates_known |= UINT64_C(1) << at;
-    if (m->ways[at].shares_gate) {                          /* those without code are made in order */
-        *gate = (struct gate){ gate[-1].low, gate[-1].high, gate[-1].is_enough };       /* not as one vector: it was just written */
+    if (m->ways[at].shares_gate) { /* Eager prefilters are computed in step order, so the previous one is ready. */
+        /* Copy field by field. A vector load of freshly written fields would stall the CPU. */
+        *gate = (struct gate){ gate[-1].low, gate[-1].high, gate[-1].is_enough };
         return;
     }
     if (next->input != offer->input || !fits_alone(offer, condition)) {
@@ -232,7 +240,7 @@ static inline void make_gate(struct offer *offer, const struct match *m, uint32_
     else find_range(gate, condition->comparisons[0].kind, number);
 }
 
-/* ---- runs ---- */
+/* ---- Runs ---- */
 static bool is_negated(struct offer *offer, const struct held *row, const struct run *run)
 {
     const struct program_match *program = offer->stage->op->match;
@@ -259,7 +267,8 @@ static bool is_step_taking(struct offer *offer, const struct held *row, const st
     if (!fits(offer, &step->condition, row, UINT64_C(1) << index, &offer->steps_asked, &offer->steps_fit)) return false;
     return !is_again || (fits_alone(offer, &step->again) && fits_captures(offer, &step->again, row));
 }
-/* The next required step takes what it can, then the optional ones before it in order, then the open loop. */
+/* Returns the step of `group` that accepts the event, or PROGRAM_NONE. The next required step has priority. The
+ * optional steps before it are tried next, and the current loop is tried last. */
 static uint32_t step_for(struct offer *offer, const struct held *row, const struct run *run, uint32_t group)
 {
     const struct match *m = offer->stage->own;
@@ -280,7 +289,8 @@ static uint32_t next_step(struct offer *offer, const struct held *row, const str
         if (run->at[g] == NO_STEP || (m->complete >> run->at[g] & 1) == 0) step = step_for(offer, row, run, g);
     return step;
 }
-/* A loop that comes first forgets its oldest events as long as it has newer ones. False: the run is over. */
+/* Tries to keep an expired run alive by dropping the oldest events of its leading loop. At least one event must remain.
+ * Returns false if the run is still expired. */
 __attribute__((noinline)) static bool forget_oldest(struct pipeline *p, struct stage *stage, struct held *row, struct run *run)
 {
     const struct match *m = stage->own;
@@ -318,7 +328,8 @@ __attribute__((always_inline)) static inline void advance(struct offer *offer, s
     run->is_matched = is_matched;
     run->is_over = is_matched & m->matches_once;
 }
-/* The run has taken this input by another name: it neither takes it again nor is ended by it. */
+/* Returns true if the run has already consumed this event through another stream input. Such an event neither advances
+ * nor cancels the run. */
 static bool has_taken_already(const struct offer *offer, const struct run *run)
 {
     return run->input != offer->input && more_of(run)->turn == offer->p->vm.work.input;
@@ -342,7 +353,8 @@ static uint32_t first_step(struct offer *offer)
         if (is_step_taking(offer, m->blank, NULL, m->group_steps[g], false)) return m->group_steps[g];
     return PROGRAM_NONE;
 }
-/* Runs that no event can wake are not looked at when one comes. */
+/* Makes space for a new run. Removes expired runs from the front, which is needed because an event that can only start
+ * a run does not visit existing runs. Evicts the oldest run if the partition is still full. */
 static void forget_dead(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
     uint32_t count = 0;
@@ -369,7 +381,7 @@ static struct cell *begin_run(struct offer *offer, struct key key, struct cell *
     return cell;
 }
 
-/* ---- matches ---- */
+/* ---- Emitting matches ---- */
 static bool add_parts(struct pipeline *p, const struct match *m, const struct held *row, struct event *event)
 {
     struct value_member *parts = work_alloc_structure(&p->vm.work, m->program->steps_count * sizeof *parts);
@@ -378,7 +390,8 @@ static bool add_parts(struct pipeline *p, const struct match *m, const struct he
     for (uint32_t i = 0; i < m->program->steps_count; i++) {
         const struct program_step *step = &m->program->steps[i];
         const struct held *part = &row[m->events[i]];
-        if (step->name.length == 0 || held_is_missing(part)) continue;        /* B? without an event */
+        /* Skip unnamed steps and optional steps that matched no event. */
+        if (step->name.length == 0 || held_is_missing(part)) continue;
         parts[event->fields_count++] = (struct value_member){ .key = step->name, .value = held_get(part, &p->vm.work) };
     }
     return true;
@@ -403,7 +416,7 @@ static uint64_t loop_bytes(const struct match *m, const struct held *row)
     return bytes;
 }
 
-/* What this turn has decided happens: matches leave in the order of their runs, then those that are over are forgotten. */
+/* Emits the matches in the given range of runs, oldest first, and then removes the finished runs. */
 __attribute__((noinline)) static void finish_runs(struct pipeline *p, struct stage *stage, struct cell *cell, uint32_t first, uint32_t end)
 {
     const struct match *m = stage->own;
@@ -424,9 +437,10 @@ __attribute__((noinline)) static void finish_runs(struct pipeline *p, struct sta
     cell_filter(&stage->store, cell, first, end, is_run_over);
 }
 
-/* ---- time ---- */
-/* An absence matches when its time comes. Of several at one time the oldest is first, though runs that are found by an equality lie in cells of
- * their own: such a cell is as old as its run that is next. */
+/* ---- Timers ---- */
+/* Sets the timer of an absence pattern, which matches when a run expires. Runs that expire at the same time must match
+ * oldest first. Runs indexed by an equality condition are spread over several cells, so such a cell takes the creation
+ * tick of its next run to expire. */
 __attribute__((noinline)) static void expect_absence(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
     const struct run *next = NULL;
@@ -438,7 +452,8 @@ __attribute__((noinline)) static void expect_absence(struct pipeline *p, struct 
     if (stage->op->match->links != NULL) cell->born = more_of(next)->born;
     stage_set_due(p, stage, cell, next->ends_ms + 1);
 }
-/* Of other runs it is enough that they are gone some day, so the clock need not be set for each. */
+/* Sets the timer that removes expired runs. Except for absence patterns, the exact time of removal does not matter, so
+ * one timer for the latest expiry is enough. */
 static void expect_end(struct pipeline *p, struct stage *stage, struct cell *cell, const struct run *run)
 {
     bool is_next = run->ends_ms != STORE_NEVER && (cell->due_ms == STORE_NEVER || run->ends_ms >= cell->due_ms);
@@ -453,7 +468,8 @@ static void match_due(struct pipeline *p, struct stage *stage, struct cell *cell
     for (uint32_t i = 0; i < cell->rows_count; i++) {
         struct run *run = run_at(stage, cell, i);
         bool is_match = m->program->is_absence && p->vm.now_ms > run->ends_ms && is_complete(m, run);
-        run->is_matched = is_match && (!has_matched || m->program->links == NULL);    /* the next one at its turn */
+        /* If runs are indexed by an equality condition, emit one match per timer to preserve the order across cells. */
+        run->is_matched = is_match && (!has_matched || m->program->links == NULL);
         run->is_over = run->is_matched || (!is_match && !is_alive(p, stage, cell_row(&stage->store, cell, i), run));
         has_matched |= is_match;
     }
@@ -462,13 +478,14 @@ static void match_due(struct pipeline *p, struct stage *stage, struct cell *cell
     else expect_end(p, stage, cell, run_at(stage, cell, cell->rows_count - 1));
 }
 
-/* ---- events ---- */
+/* ---- Event processing ---- */
 static inline struct key key_at(struct offer *offer, const struct program_code *code, uint32_t path)
 {
     struct pipeline *p = offer->p;
     return key_of(&p->vm.work, &offer->stage->key, stage_read(p, offer->event, code, path));
 }
-/* Of up to 64 runs a bit for each that is too old, or that its gate does not turn away. Which these are no processor can guess: so without a branch. */
+/* Returns a bitmap of the runs (at most 64) that have expired or pass their prefilter. The loop is branch-free because
+ * the result for each run is unpredictable. */
 static uint64_t runs_concerned(const struct offer *offer, const char *at, uint32_t count)
 {
     const struct gate *gates = ((const struct match *)offer->stage->own)->gates;
@@ -478,7 +495,8 @@ static uint64_t runs_concerned(const struct offer *offer, const char *at, uint32
     for (const char *next = at + count * run_bytes; next > at;) {
         const struct run *run = (const struct run *)(const void *)(next -= run_bytes);
         const struct gate *gate = &gates[run->at[0] % MATCH_GATES];
-        double within = gate->low > run->bound ? gate->low : run->bound;       /* NAN stays */
+        /* A NAN bound stays NAN and passes the test below. */
+        double within = gate->low > run->bound ? gate->low : run->bound;
         within = gate->high < within ? gate->high : within;
         concerned = 2 * concerned + ((now_ms > run->ends_ms) | !islessgreater(within, run->bound));
     }
@@ -511,7 +529,8 @@ static void offer_to_runs(struct offer *offer, struct cell *cell)
     char *runs = cell_row_bytes(&stage->store, cell, 0);
     store_fetch(runs);
     offer->first = count;
-    store_fetch(cell_row(&stage->store, cell, count < 2 ? 0 : count - 2));     /* the youngest go on most often */
+    /* The newest runs are the most likely to advance. */
+    store_fetch(cell_row(&stage->store, cell, count < 2 ? 0 : count - 2));
     store_fetch(cell_row(&stage->store, cell, count));
     for (uint32_t steps = m->straight & m->plain; steps != 0; steps &= steps - 1) make_gate(offer, m, (uint32_t)__builtin_ctz(steps));
     for (uint32_t steps = m->straight & ~m->plain; steps != 0; steps &= steps - 1) m->gates[__builtin_ctz(steps)] = MATCH_GATE_OPEN;
@@ -554,8 +573,8 @@ static bool match_take(struct pipeline *p, struct stage *stage, const struct eve
     return false;
 }
 
-/* ---- runs that somebody else wrote ---- */
-/* Of each group the last step is one of its own, and some group has begun. */
+/* ---- Validating snapshot data ---- */
+/* Checks that the current step of each group belongs to that group, and that at least one group has started. */
 static bool are_steps_good(const struct match *m, const struct run *run)
 {
     bool has_begun = false;
@@ -576,7 +595,7 @@ static bool is_capture_good(const struct match *m, uint32_t index, const struct 
 }
 static bool is_run_good(const struct pipeline *p, const struct stage *stage, const struct held *row, const struct run *run)
 {
-    static const uint8_t neither[2];          /* is_over, is_matched: not between turns */
+    static const uint8_t neither[2]; /* is_finished and is_matched must both be false in a snapshot. */
     const struct match *m = stage->own;
     if (memcmp(&run->is_over, neither, sizeof neither) != 0 || run->input >= m->program->inputs_count || !are_steps_good(m, run)) return false;
     if (run->ends_ms != STORE_NEVER && (run->ends_ms < CLOCK_MS_MIN || run->ends_ms > CLOCK_MS_MAX + LIMIT_VPL_DURATION_MS_MAX)) return false;
@@ -587,7 +606,7 @@ static bool is_run_good(const struct pipeline *p, const struct stage *stage, con
 }
 static bool match_check(struct pipeline *p, const struct stage *stage, struct cell *cell)
 {
-    bool is_passed_on = stage->op->code.count > 0;          /* the key */
+    bool is_passed_on = stage->op->code.count > 0; /* The key is decoded only if it is passed downstream. */
     if (cell->rows_count == 0 || cell->rows_count > LIMIT_MATCH_RUNS_MAX || !state_has_values(stage, cell)) return false;
     for (uint32_t i = 0; i < cell->rows_count; i++)
         if (!is_run_good(p, stage, cell_row(&stage->store, cell, i), run_at(stage, cell, i))) return false;

@@ -1,12 +1,14 @@
+/* Analyzes a sequence pattern at load time and builds its execution plan. */
 #include "worker/engine/match_plan.h"
 
 #include "common/base/mem.h"
 #include "worker/engine/store.h"
 
-/* ---- how runs go on ---- */
+/* ---- Transitions and lifetimes ---- */
 static int64_t shorter(int64_t a, int64_t b_ms) { return b_ms > 0 && b_ms < a ? b_ms : a; }
 
-/* A run is over when a step that it still needs is out of reach; a complete one when its last step is. */
+/* Computes how long a run can stay at step `at`. An incomplete run expires with the earliest time limit of the steps
+ * that it still requires. A complete run expires with the time limit of the last step. */
 static void find_lifetime(const struct match *m, uint32_t at, uint32_t end)
 {
     const struct program_step *steps = m->program->steps;
@@ -18,7 +20,8 @@ static void find_lifetime(const struct match *m, uint32_t at, uint32_t end)
     if (next == end) way->since_first = shorter(way->since_first, steps[end - 1].within_ms);
     if (next == end && !m->program->is_absence) way->since_last = shorter(way->since_last, steps[end - 1].since_previous_ms);
 }
-static bool asks_alike(const struct program_step *a, const struct program_step *b)        /* but for the capture that it compares with */
+/* Returns true if both steps make the same single comparison, possibly against different captures. */
+static bool asks_alike(const struct program_step *a, const struct program_step *b)
 {
     const struct program_condition *x = &a->condition, *y = &b->condition;
     if (a->input != b->input || x->comparisons_count != 1 || y->comparisons_count != 1 || x->rest.count > 0 || y->rest.count > 0) return false;
@@ -59,7 +62,8 @@ static void find_ways(struct match *m)
     }
     for (uint32_t i = 0; i < program->steps_count; i++) find_straight(m, i);
 }
-/* What a run has to remember besides: when it began, if that is not clear from its end; when its last event came, and by which input. */
+/* Determines whether runs need a struct run_extra. They do not if the pattern has one input and one group, and every
+ * run has the same fixed lifetime. Absence patterns and timed leading loops always need it. */
 static void find_length(struct match *m)
 {
     const struct program_match *program = m->program;
@@ -71,8 +75,8 @@ static void find_length(struct match *m)
     }
 }
 
-/* ---- what they keep ---- */
-/* The same for all runs that take the event. */
+/* ---- Captures ---- */
+/* Returns true if the captured value is the same for all runs that accept the event. */
 static bool is_shared(const struct program_match *program, uint32_t index)
 {
     const struct program_capture *capture = &program->captures[index];
@@ -99,7 +103,8 @@ static void sort_captures(struct match *m)
         }
     }
 }
-/* `B*` without events is an empty array, of length 0; anything else that no event has brought is missing. */
+/* Indexes the captures and sets their initial values. A `B*` step starts as an empty array with a count of 0. Captured
+ * fields start as missing. */
 static void find_captures(struct match *m)
 {
     const struct program_match *program = m->program;
@@ -118,7 +123,7 @@ static void find_captures(struct match *m)
     sort_captures(m);
 }
 
-/* ---- life ---- */
+/* ---- Creation and destruction ---- */
 struct match *match_create(const struct program_match *program)
 {
     struct match *m = mem_zalloc(sizeof *m);

@@ -1,50 +1,58 @@
-/* What is known of a sequence when it is loaded: how runs may go on, how long they live, what they keep. */
+/* The execution plan of a sequence pattern, computed at load time. It describes how runs (partial matches) advance,
+ * when they expire and which values they capture. The plan also holds scratch data for the current event, so use it
+ * only on the pipeline's thread. */
 #pragma once
 
 #include "worker/engine/event.h"
 #include "worker/engine/held.h"
 
-#define MATCH_SHARED_MAX 64u  /* captures that are prepared once for all runs: a bit each */
+/* Maximum number of captures that are read once for all runs. Limited by a 64-bit mask. */
+#define MATCH_SHARED_MAX 64u
 
-struct way {                  /* of a run, by its last step */
-    int64_t since_first, since_last;          /* ms that it can live; or STORE_NEVER */
-    uint32_t required;        /* the next step of its group that is required; or where the group ends */
-    uint32_t bound;           /* the capture that the next step compares first; or PROGRAM_NONE */
-    struct way_capture { uint32_t index, shared; } *captures;      /* what is kept of the step's event, those that are in match.shared first */
+struct way { /* Describes the runs whose last matched step is this step. */
+    /* Lifetime of the run in milliseconds since its first and its last event, or STORE_NEVER. */
+    int64_t since_first, since_last;
+    uint32_t required; /* The next required step in the group, or the end of the group. */
+    uint32_t bound; /* The capture used in the next step's first comparison, or PROGRAM_NONE. */
+    /* The values captured from this step's event. Those cached in match.shared come first. */
+    struct way_capture { uint32_t index, shared; } *captures;
     uint32_t captures_count, shared_count;
     uint32_t group;
-    bool is_match;            /* of a single group: a run that has come so far is one at once */
-    bool shares_gate;         /* plain, and the next step asks what the one before does, of its own capture */
+    bool is_match; /* Reaching this step completes the match. Used only for patterns with one group. */
+    /* The previous step's prefilter can be reused because both compare the same field in the same way. */
+    bool shares_gate;
 };
-struct gate {                 /* what the current event means for the next step of runs that can go nowhere else */
-    double low, high;         /* it may take the event if the run's bound is between these */
-    bool is_enough;           /* ... and takes it */
+struct gate { /* A range check, computed from the current event, that quickly rules out runs at a linear step. */
+    double low, high; /* The next step can accept the event only if run.bound is in this closed range. */
+    bool is_enough; /* Passing the range check implies that the whole condition is true. */
 };
-#define MATCH_GATES 32u       /* as many as there may be steps */
+#define MATCH_GATES 32u /* Equals the maximum number of steps. */
 #define MATCH_GATE_OPEN ((struct gate){ .low = -INFINITY, .high = INFINITY })
-struct match {                /* made at load */
+struct match {
     const struct program_match *program;
     struct way *ways;
-    struct gate *gates;       /* by step; of the current event. Open as long as nothing is known */
-    struct held *shared;      /* of the current event; by the first capture that is the same of any event */
-    uint32_t straight;        /* a bit for each step behind which nothing can happen to a run but the next step */
-    uint32_t plain;           /* ... and the next one has no code to run: its gate is made before anybody asks */
-    uint32_t complete;        /* a bit for each step behind which nothing is required */
-    uint32_t group_steps[PROGRAM_GROUPS_MAX + 1];           /* where each begins */
-    int64_t length_ms;        /* unless it has_more: the time that every run has; or STORE_NEVER */
-    bool has_more;
-    bool begins_plainly;      /* only with the first step, which asks of the event alone, and which no run asks for */
-    bool keeps_loops;         /* with all their events */
-    bool matches_once;        /* else a last loop lives on after its match, to give one with each further event */
-    bool *wakes;              /* by input: an event that comes by it can go into a run, or end one */
-    uint32_t *counts;         /* by step: the capture that counts its events; or PROGRAM_NONE */
-    uint32_t *events;         /* by step: the capture that is its part of the match; or PROGRAM_NONE */
-    uint32_t times;           /* the capture that knows when the events of the first loop came; or PROGRAM_NONE */
-    struct held *blank;       /* the captures of a run that has none */
+    struct gate *gates; /* One per step, for the current event. A prefilter passes all runs until it is computed. */
+    /* Values captured from the current event. Equivalent captures use the slot of the first one. */
+    struct held *shared;
+    /* Bitmap of the steps whose only transition is to the next step (no loop, optional step or negation). */
+    uint32_t straight;
+    uint32_t plain; /* Bitmap of the linear steps whose prefilter needs no bytecode and is computed up front. */
+    uint32_t complete; /* Bitmap of the steps that are not followed by a required step. */
+    uint32_t group_steps[PROGRAM_GROUPS_MAX + 1]; /* Index of the first step of each AND group. */
+    int64_t length_ms; /* Lifetime of every run, or STORE_NEVER. Applies only if `has_extra` is false. */
+    bool has_more; /* Each run needs a struct run_extra. */
+    bool begins_plainly; /* Only the first step can start a run, and that step is not a loop and reads no captures. */
+    bool keeps_loops; /* At least one loop captures all of its events. */
+    bool matches_once; /* False if the pattern ends in a loop, which emits another match for each further event. */
+    bool *wakes; /* For each stream input, whether its events can advance or cancel an existing run. */
+    uint32_t *counts; /* For each step, the capture that counts its events, or PROGRAM_NONE. */
+    uint32_t *events; /* For each step, the capture that holds its complete events, or PROGRAM_NONE. */
+    uint32_t times; /* The capture that holds the event times of the leading loop, or PROGRAM_NONE. */
+    struct held *blank; /* Initial capture values of a new run. */
     struct value *given;
-    struct event_slot *slots; /* of what is read of a match */
+    struct event_slot *slots; /* Maps the paths that are read from a match to captures. */
 };
 
-/* Borrows `program`. The caller owns the result. */
+/* Builds the plan. Borrows `program`. Free the result with match_free(). */
 struct match *match_create(const struct program_match *program);
 void match_free(struct match *match);

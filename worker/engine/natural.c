@@ -1,3 +1,4 @@
+/* Unsigned multi-precision arithmetic and rounding to double. */
 #include "worker/engine/natural.h"
 
 #include <math.h>
@@ -6,8 +7,8 @@
 
 #include "common/base/macros.h"
 
-#define LEADING_LIMBS 4                                     /* divided by two limbs they leave more than one: 53 bits and what rounding asks for */
-#define LOWEST_EXPONENT (-1074)                             /* of a bit of a double */
+#define LEADING_LIMBS 4 /* After two 64-bit divisions, four limbs still leave 53 bits plus rounding bits. */
+#define LOWEST_EXPONENT (-1074) /* Exponent of the smallest subnormal double. */
 
 void natural_multiply(struct natural *n, uint64_t factor)
 {
@@ -47,7 +48,8 @@ void natural_square(struct natural *out, const struct natural *n)
 
 static uint64_t limb_at(const struct natural *n, int32_t place)
 {
-    uint32_t i = (uint32_t)(place - n->place);              /* below the first limb: a huge number */
+    /* Wraps around, and so fails the check, for a position below the first limb. */
+    uint32_t i = (uint32_t)(place - n->place);
     return i < n->count ? n->at[i] : 0;
 }
 
@@ -65,7 +67,7 @@ void natural_subtract(struct natural *out, const struct natural *a, const struct
     trim(out);
 }
 
-/* Lowest limb first. False if there is a remainder. */
+/* Divides in place. Limbs are stored least significant first. Returns true if there is no remainder. */
 static bool divide(uint64_t limbs[LEADING_LIMBS], uint64_t divisor)
 {
     uint64_t remainder = 0;
@@ -77,12 +79,13 @@ static bool divide(uint64_t limbs[LEADING_LIMBS], uint64_t divisor)
     return remainder == 0;
 }
 
-/* leading * 2^exponent, whose highest bit is set, and perhaps something below that. */
+/* Rounds leading * 2^exponent to the nearest double. The top bit of `leading` must be set. `is_inexact` means that
+ * nonzero lower bits were discarded. */
 static double nearest(uint64_t leading, int exponent, bool has_rest)
 {
     int dropped = 64 - 53;
     if (exponent + dropped < LOWEST_EXPONENT) dropped = LOWEST_EXPONENT - exponent;
-    if (dropped > 64) return 0;                             /* less than half of the least double */
+    if (dropped > 64) return 0; /* The value is less than half of the smallest double. */
     uint64_t kept = leading >> 1 >> (dropped - 1), rest = leading << (64 - dropped), half = UINT64_C(1) << 63;
     kept += rest > half || (rest == half && (has_rest || kept % 2 != 0));
     return ldexp((double)kept, exponent + dropped);

@@ -1,20 +1,22 @@
-/* Natural numbers of many limbs: exact sums and powers are read through them, as the double that is nearest. */
+/* Unsigned multi-precision arithmetic, used to round exact sums and integer powers to the nearest double. The functions
+ * are reentrant and do not allocate. */
 #pragma once
 
 #include <stdint.h>
 
-#define NATURAL_LIMBS_MAX 136u                              /* the square of the widest sum, and its carry */
+#define NATURAL_LIMBS_MAX 136u /* Enough for the square of the widest sum, plus a carry. */
 
-struct natural {              /* the sum of at[i] * 2^(64 * (place + i)) */
-    uint32_t count;           /* of limbs; the last one is not 0, so 0 has none */
+struct natural { /* The value is the sum of limbs[i] * 2^(64 * (limb_offset + i)). */
+    uint32_t count; /* Number of limbs. The highest limb is never 0, so the value 0 has no limbs. */
     int32_t place;
     uint64_t at[NATURAL_LIMBS_MAX];
 };
 
-/* By a factor that is not 0: one limb more at most. */
+/* Multiplies in place by a nonzero factor. The result grows by at most one limb. */
 void natural_multiply(struct natural *n, uint64_t factor);
 void natural_square(struct natural *out, const struct natural *n);
-/* a - b, which must not be below 0. */
+/* Computes a - b. Requires a >= b. */
 void natural_subtract(struct natural *out, const struct natural *a, const struct natural *b);
-/* n / (a * b) rounded once, to nearest, ties to even; infinite beyond the largest double. Neither divisor may be 0. */
+/* Returns n / (a * b), rounded once to nearest with ties to even. Returns infinity on overflow. Both divisors must be
+ * nonzero. */
 double natural_divide(const struct natural *n, uint64_t a, uint64_t b);

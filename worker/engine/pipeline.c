@@ -1,3 +1,4 @@
+/* Creates and destroys pipelines. */
 #include "worker/engine/pipeline.h"
 
 #include "common/base/mem.h"
@@ -6,11 +7,10 @@
 
 #define SCAN_PATHS_MAX 64u
 
-/* ---- life ---- */
 static bool load_globals(struct pipeline *p, struct diag_list *why)
 {
     bool is_ok = true;
-    work_begin(&p->vm.work);                                /* one budget for all of them: loading is as bounded as an input */
+    work_begin(&p->vm.work); /* All globals share one budget, so loading has the same limits as one input. */
     for (uint32_t i = 0; i < p->program->loads_count; i++) {
         const struct program_load *load = &p->program->loads[i];
         struct value v = vm_keep(&p->vm, vm_evaluate(&p->vm, &load->code));
@@ -103,7 +103,7 @@ static void close_stages(struct pipeline *p)
     event_time_close(p);
 }
 
-/* Of nested paths the first ones are found together with the fields; the rest is looked for when it is read. */
+/* Registers the first SCAN_PATHS_MAX nested paths with the scanner. Any further paths are resolved on demand. */
 static void add_paths(struct pipeline *p)
 {
     const struct program *program = p->program;
@@ -121,7 +121,8 @@ static void add_paths(struct pipeline *p)
     if (count > 0) scan_keys_add_paths(p->keys, p->scan_paths, count);
 }
 
-/* The fields of the program; the partition key is one more, unless the program reads it. */
+/* Registers the fields that the scanner extracts. These are the fields that the program reads, plus the partition
+ * key. */
 static void create_keys(struct pipeline *p)
 {
     const struct program *program = p->program;
@@ -153,7 +154,8 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
         return ERR_INVALID;
     }
     p->vm.work.faults = 0;
-    p->vm.on_print = stream_print_values;                   /* not before: nobody is told anything while *out is not set */
+    /* Set after the globals are evaluated, because no callback may run before *out is set. */
+    p->vm.on_print = stream_print_values;
     p->vm.on_emit = stream_emit;
     p->vm.self = p;
     p->predicates = predicate_set_create(&p->vm);

@@ -1,8 +1,11 @@
-/* A pipeline is one VPL program at work: messages in, publications out, nothing else happens.
+/* The public interface of the engine. A pipeline is a running VPL program that turns input messages into outputs.
  *
- * Pure: bytes and now_ms come in as arguments, outputs leave through one callback, which runs inside pipeline_input. One thread
- * at a time. After warm-up a filter pipeline allocates nothing per event: what an input needs lives in a per-batch arena that
- * pipeline_batch_end empties, so everything handed to a callback is borrowed for the call. */
+ * The engine performs no I/O and reads no clock. The caller passes in payloads and the current time, in milliseconds
+ * since the Unix epoch. Outputs are delivered synchronously through a callback. Unless noted otherwise, only one thread
+ * at a time may use a pipeline.
+ *
+ * Temporary data lives in an arena that pipeline_batch_end() resets, so a filter pipeline does not allocate per event
+ * after warm-up. Data passed to a callback is valid only during the call. */
 #pragma once
 
 #include <stdbool.h>
@@ -15,191 +18,240 @@
 struct pipeline;
 struct program;
 
-#define PIPELINE_INJECTED UINT32_MAX         /* instead of a connector's index: came by the API, matches every subscription */
+#define PIPELINE_INJECTED UINT32_MAX /* Route of an event injected through the API. It matches every subscription. */
 #define PIPELINE_NUMBER_MAX ((UINT64_C(1) << 53) - 1)
 
-/* ---- what comes out ---- */
+/* ---- Outputs ---- */
 enum pipeline_output_kind {
-    PIPELINE_OUTPUT_PUBLISH,                 /* of a `.to`: `connector`, `topic`, `qos`, `retain` count */
-    PIPELINE_OUTPUT_TERMINAL,                /* reached the end of a stream that nobody consumes */
-    PIPELINE_OUTPUT_LINE,                    /* of `.print`, `.log`, print(): `payload` is the text, `level` counts; no event */
+    PIPELINE_OUTPUT_PUBLISH, /* Produced by `.to`. Sets `connector`, `topic`, `qos` and `retain`. */
+    PIPELINE_OUTPUT_TERMINAL, /* The event reached the end of a stream that has no consumer. */
+    /* A log line from `.print`, `.log` or print(). Sets `payload` and `level`, but has no event. */
+    PIPELINE_OUTPUT_LINE,
 };
 enum pipeline_level { PIPELINE_DEBUG, PIPELINE_INFO, PIPELINE_WARN, PIPELINE_ERROR };
 
-struct pipeline_output {                     /* all of it borrowed for the call */
+struct pipeline_output { /* Valid only during the callback. */
     enum pipeline_output_kind kind;
     enum pipeline_level level;
-    uint32_t connector;                      /* index into program->connectors */
-    struct text stream;                      /* name of the stream that produced it */
+    uint32_t connector; /* Index into program->connectors. */
+    struct text stream; /* Name of the stream that produced the output. */
     struct text topic;
-    struct bytes payload;                    /* the value of `payload:`, else the event; an original is unchanged */
+    /* The value of `payload:` if given, otherwise the event. An original event keeps its exact bytes. */
+    struct bytes payload;
     struct text event_type;
-    int64_t time_ms;                         /* the event's time */
-    uint8_t qos;                             /* program_sink.qos */
+    int64_t time_ms; /* The event time. */
+    uint8_t qos;
     bool retain;
-    bool is_original;                        /* the event is an unmodified input */
-    const void *event;                       /* for pipeline_output_fields */
+    bool is_original; /* The event is an unmodified input. */
+    const void *event; /* Opaque handle for pipeline_output_fields(). */
 };
 
 typedef void (*pipeline_output_fn)(void *self, const struct pipeline_output *output);
-/* Appends the event's fields as a JSON object, `{"x":1}`, without event_type and time: what API answers and live taps show.
- * Only inside the callback that received `output`. */
+/* Appends the event's fields as a JSON object such as `{"x":1}`, without adding the event type and time. API responses
+ * and live taps use this format. Call it only from the callback that received `output`. */
 void pipeline_output_fields(const struct pipeline_output *output, struct text_builder *out);
 
-/* ---- why nothing comes out ---- */
-struct pipeline_reason {                     /* an event ends, or waits, in a stream; borrowed for the call */
+/* ---- Tracing ---- */
+struct pipeline_reason { /* Explains why a stream dropped or buffered an event. Valid only during the callback. */
     struct text stream;
-    uint32_t line;                           /* of the condition or operator */
-    bool is_held;                            /* it waits there */
-    struct text text;                        /* "t > 80 is false (t = 72)", "window until 12:42:00" */
-    struct text rule;                        /* its beginning, which other events can have, too: "t > 80 is false" */
-    struct text field;                       /* the first one that the condition read, if that is a number; else empty */
-    double value;                            /* that number */
+    uint32_t line; /* Source line of the condition or operator. */
+    bool is_held; /* The operator buffered the event instead of dropping it. */
+    struct text text; /* For example, "t > 80 is false (t = 72)" or "window until 12:42:00". */
+    struct text rule; /* The text without event-specific values, such as "t > 80 is false". */
+    struct text field; /* The first field that the condition read. Empty if its value is not a number. */
+    double value; /* The value of `field`. */
 };
 typedef void (*pipeline_reason_fn)(void *self, const struct pipeline_reason *reason);
 
-/* ---- life ---- */
+/* ---- Creation and destruction ---- */
 struct pipeline_options {
-    pipeline_output_fn on_output;            /* may be NULL */
-    pipeline_reason_fn on_reason;            /* the same; with it inputs cost more. Conditions are named if vpl_options.has_clauses was set */
-    void *self;                              /* given to both */
-    uint32_t log_lines_per_s_max;            /* 0: LIMIT_LOG_LINES_PER_S */
-    /* One of several replicas that all get every message of a broker: those whose `partition_key` names another one (partition.h) are
-     * filtered. Replica 0 has those without a usable key, the rejected ones too. Injected events are not looked at, unless all get them. */
-    const char *partition_key;               /* borrowed; NULL: all messages are ours */
-    uint32_t replica, replicas;              /* 0 replicas: all are ours; replica >= replicas: none is. See also pipeline_set_replicas */
+    pipeline_output_fn on_output; /* May be NULL. */
+    /* May be NULL. Setting this callback slows down processing. Reasons quote the condition only if the program was
+     * compiled with vpl_options.has_clauses. */
+    pipeline_reason_fn on_reason;
+    void *self; /* Passed to both callbacks. */
+    uint32_t log_lines_per_s_max; /* 0 selects LIMIT_LOG_LINES_PER_S. */
+    /* With a partition key, every replica receives all messages and filters out those that belong to another replica
+     * (see partition.h). Replica 0 also handles rejected messages and messages without a usable key. Injected events
+     * are filtered only if `is_inject_broadcast` is set. */
+    const char *partition_key; /* Borrowed. If NULL, this replica handles all messages. */
+    /* Index of this replica and the replica count. With a count of 0, all messages are handled. A replica whose index
+     * is beyond a nonzero count handles none. See also pipeline_set_replicas(). */
+    uint32_t replica, replicas;
     bool do_all_get_injected;
-    bool is_replay;                          /* events of another time: how far they are ahead of their arrival says nothing */
-    /* Event time may jump by hours, and with it a million windows. After so many outputs the clock stops on its way, and the pipeline is behind
-     * until pipeline_advance has brought it on; what comes meanwhile waits. 0: it goes all the way. */
+    bool is_replay; /* Recorded events are being replayed, so event times are not checked against the arrival time. */
+    /* Limits the outputs of one advance of the event-time clock, since a large jump can close millions of windows. At
+     * the limit, the clock pauses and new events are buffered until pipeline_advance() has caught up. 0 means no
+     * limit. */
     uint32_t outputs_at_once;
-    uint64_t seed;                           /* of tables whose keys come from devices: a random number, else they may be made to collide */
+    uint64_t seed; /* Hash seed for partition keys. Use a random value to prevent crafted collisions. */
 };
 
-/* Evaluates the globals: ERR_INVALID with E042 in *why. Borrows `program` until pipeline_free. The caller owns *out. */
+/* Creates a pipeline and evaluates its globals. Returns ERR_INVALID and adds E042 to *why if a global has no value. The
+ * caller owns *out. `program` must stay valid until pipeline_free(). */
 MUST_CHECK int pipeline_create(struct pipeline **out, const struct program *program, const struct pipeline_options *options,
                                struct diag_list *why);
 void pipeline_free(struct pipeline *pipeline);
 
-/* ---- subscriptions ---- */
-/* program_subscriptions of its program; valid until pipeline_free. */
+/* ---- Subscriptions and routes ---- */
+/* Returns the subscriptions that the program needs. The array is valid until pipeline_free(). */
 const struct program_subscription *pipeline_subscriptions(const struct pipeline *pipeline, uint32_t *count);
-/* A connector's messages may come by several ways, each with a part of its subscriptions. From now on inputs name the way by which they
- * came instead of the connector, and go to the streams of its subscriptions. One that none of these asked for goes to whoever wants its
- * topic: an earlier version of the program had subscribed to it. `broker` is the first of the ways from one broker: where several of them
- * bring a message, a stream of a type takes one copy. Once for each subscription, before the first input. */
+/* Assigns a subscription to a route. A route is a connection that carries some of a connector's subscriptions. Call
+ * this once per subscription, before the first input. pipeline_input() then expects a route instead of a connector
+ * index.
+ *
+ * A message goes to the streams that subscribe to it on its route. If there are none, a previous program version must
+ * have subscribed to it, and it goes to the sources whose filter matches its topic.
+ *
+ * `broker` is the first route to the same broker. If several such routes deliver a message, a stream that reads by
+ * event type receives only one copy. */
 void pipeline_set_route(struct pipeline *pipeline, uint32_t subscription, uint32_t route, uint32_t broker);
-/* An earlier version of the program got by `former` what `filter`, a subscription of `route`, now asks for. Of what waits by several routes
- * for that version the streams of this subscription take the copies of `former` alone. */
+/* Records that the subscription `filter` on `route` was served by `previous_route` in the previous program version. If
+ * a message for that version is queued on several routes, the subscription's streams accept only the copy from
+ * `previous_route`. */
 void pipeline_set_former(struct pipeline *pipeline, uint32_t route, struct text filter, uint32_t former);
-/* A number for each route, equal for those from one broker. From now on what an earlier version had asked for goes only to sources of its origin. */
+/* Assigns an origin id to each route. Routes to the same broker have the same id. Messages queued for a previous
+ * program version then go only to sources with the same origin. The array is copied. */
 void pipeline_set_origins(struct pipeline *pipeline, const uint32_t *origins, uint32_t count);
-/* Does any subscription on `connector` match `topic` (MQTT rules for +, # and $)? */
+/* Returns true if a subscription on `connector` matches `topic` under the MQTT rules for +, # and $. */
 bool pipeline_is_subscribed(const struct pipeline *pipeline, uint32_t connector, struct text topic);
 
-/* ---- inputs ---- */
+/* ---- Inputs ---- */
 #define PIPELINE_FATES 5
-enum pipeline_fate {                         /* exactly one per input; each has its counter below, in the same order */
-    PIPELINE_PASSED,                         /* caused at least one output, or is held for one: by a window, a join, a sequence */
-    PIPELINE_FILTERED,                       /* was taken and did neither */
-    PIPELINE_REJECTED,                       /* is no event; goes to the dead letters */
-    PIPELINE_UNROUTED,                       /* no stream takes this type from there */
-    PIPELINE_FAILED,                         /* caused no output, and a limit or a bad topic was the reason */
+/* Every input has exactly one outcome. The order must match the counters in struct pipeline_counters. */
+enum pipeline_fate {
+    PIPELINE_PASSED, /* Produced an output, or was buffered by an operator such as a window, join or sequence. */
+    PIPELINE_FILTERED, /* Was processed, but produced no output and was not buffered. */
+    PIPELINE_REJECTED, /* Is not a valid event. It goes to the dead letter topic, if there is one. */
+    PIPELINE_UNROUTED, /* No stream reads this event type from this source. */
+    PIPELINE_FAILED, /* Produced no output because of a limit or an invalid output topic. */
 };
-enum pipeline_number {                       /* of an input whose `.from` names a `sequence` */
-    PIPELINE_NOT_NUMBERED,                   /* nobody asked */
+enum pipeline_number { /* Result of reading the field named by the `sequence` parameter of `.from`. */
+    PIPELINE_NOT_NUMBERED, /* The source has no `sequence` parameter. */
     PIPELINE_NUMBERED,
-    PIPELINE_NUMBER_MISSING,                 /* no such field, or no integer from 0 to PIPELINE_NUMBER_MAX */
+    PIPELINE_NUMBER_MISSING, /* The field is absent or is not an integer from 0 to PIPELINE_SEQUENCE_MAX. */
 };
 struct pipeline_result {
     enum pipeline_fate fate;
     enum pipeline_number numbered;
     uint64_t number;
-    uint32_t outputs;                        /* publications and terminal outputs handed to on_output */
-    bool has_more;                           /* the message holds a further event: pipeline_next */
-    const char *reason;                      /* rejected: one of pipeline_reject_reasons; failed: why, in words, until the next input */
-    bool is_late;                            /* filtered: the clock is past the time that it has, */
-    bool is_of_another;                      /* or another replica takes it */
-    bool is_waiting;                         /* passed: it runs when the clock has reached the time that it names */
+    uint32_t outputs; /* Number of published and terminal outputs passed to on_output. */
+    bool has_more; /* The message contains another event. Call pipeline_next() to process it. */
+    /* For a rejected input, one of pipeline_reject_reasons. For a failed input, an error message that is valid until
+     * the next input. */
+    const char *reason;
+    bool is_late; /* The event was filtered because it is older than the watermark. */
+    bool is_of_another; /* The event was filtered because it belongs to another replica. */
+    bool is_waiting; /* The event waits in the reorder buffer for the watermark. It counts as passed. */
     union {
-        struct bytes rejected;               /* what is no event: the payload, or one element of it */
-        struct text unknown_type;            /* unrouted: the type that it names, if the program has none of that name; else empty */
+        struct bytes rejected; /* For a rejected input, the invalid payload or array element. */
+        /* For an unrouted input, its event type if the program does not define that type. Otherwise empty. */
+        struct text unknown_type;
     };
-    struct text dead_letter_topic;           /* rejected: where the `.from` wants the payload unchanged with qos 1; empty: nowhere */
-    uint32_t dead_letter_connector;          /* of that topic */
+    /* For a rejected input, the topic to which the caller publishes the unchanged payload with QoS 1. Empty if none is
+     * configured. */
+    struct text dead_letter_topic;
+    uint32_t dead_letter_connector; /* The connector for dead_letter_topic. */
 };
 
-/* Among how many the messages from now on were shared out when they were published: that may have been before their number changed. */
+/* Sets the replica count used to partition subsequent messages. Pass the count that applied when the messages were
+ * published, which may predate a rescale. */
 void pipeline_set_replicas(struct pipeline *pipeline, uint32_t replicas);
-#define PIPELINE_EITHER(some, others) ((some) | (others) << 8)               /* for that: ours is what is ours by one of two numbers */
-/* One received message; if it holds several events, the first of them. `route` is its connector, unless pipeline_set_route has said
- * otherwise. `now_ms` is wall time; a value below an earlier one counts as that one. Borrows topic and payload for the call. With
- * PIPELINE_INJECTED the topic is ignored. An input is never an error: see *result. */
+/* Combines two counts for pipeline_set_replicas(). The replica handles the messages that it owns under either count. */
+#define PIPELINE_EITHER(some, others) ((some) | (others) << 8)
+/* Processes a message, or its first event if it contains several. This function cannot fail, and reports the outcome in
+ * *result.
+ *
+ * `route` is the connector index unless pipeline_set_route() was used. The topic is ignored for PIPELINE_INJECTED.
+ * `now_ms` is wall-clock time. If it moves backward, the program clock keeps its value. The topic and payload are
+ * borrowed for the call. */
 void pipeline_input(struct pipeline *pipeline, uint32_t route, struct text topic, struct bytes payload, uint64_t now_ms,
                     struct pipeline_result *result);
-/* Does it have so many partitions that pipeline_prefetch pays? To be asked now and then: it looks at all operators that remember. */
+/* Returns true if the state has enough partitions to benefit from pipeline_prefetch(). This scans all stateful
+ * operators, so call it only occasionally. */
 bool pipeline_wants_prefetch(struct pipeline *pipeline);
-/* Any bytes that will probably be the input after the next PIPELINE_AHEAD: what that needs is fetched from memory meanwhile. It changes no result. */
+/* pipeline_prefetch() loads the state for an upcoming message into the CPU cache. Call it this many inputs in advance.
+ * The payload may be arbitrary bytes, and prefetching never affects results. */
 #define PIPELINE_AHEAD 3u
 void pipeline_prefetch(struct pipeline *pipeline, struct bytes payload);
-/* The next event of the last message, as if it had come by itself. Only if the last result has_more; topic and payload are still borrowed. */
+/* Processes the next event of the last message as a separate input. Call it only if the last result had `has_more` set.
+ * The topic and payload must still be valid. */
 void pipeline_next(struct pipeline *pipeline, struct pipeline_result *result);
-/* One event without JSON text of its own: type and fields (a JSON object; empty means {}). It is published like a built one. */
+/* Processes an event given as a type and a JSON object of fields. Empty `fields` means {}. The event is serialized like
+ * a built event when it is published. */
 void pipeline_inject(struct pipeline *pipeline, struct text event_type, struct bytes fields, uint64_t now_ms,
                      struct pipeline_result *result);
-/* ---- time: windows, absences and the like give results when the clock reaches them, without an input ---- */
-/* When something is due next, in ms of `now_ms`; INT64_MAX: nothing is, or it depends on times that stand in the events.
- * One that is behind has something to do at once. Spare memory is due, too: it is given back in time. */
+/* ---- Timers ---- */
+/* Returns the wall-clock time at which pipeline_advance() should be called next, to fire a timer or to release unused
+ * memory. Returns 0 if the pipeline is behind and INT64_MAX if nothing is scheduled. Event-time timers are not
+ * included. */
 int64_t pipeline_due_ms(const struct pipeline *pipeline);
+/* Returns true if the event-time clock has paused at the outputs_per_advance limit. */
 bool pipeline_is_behind(const struct pipeline *pipeline);
-/* The clock reaches now_ms: what is due by then happens, in order of time, each thing at its own. Every input does the same first. */
+/* Advances the clock to `now_ms` and fires the due timers in order, each at its scheduled time. Every input does this
+ * first. With event time, the clock only resumes a paused advance. */
 void pipeline_advance(struct pipeline *pipeline, uint64_t now_ms);
-/* No more inputs: the clock goes on to what is due next, and that happens. False: nothing is. Timers end with the last event. */
+/* Advances the clock to the next timer and fires it, for use after the last input. Returns false if no timer remains.
+ * timer() sources stop after the last event. */
 bool pipeline_run_on(struct pipeline *pipeline);
-/* No more inputs: events that wait for their time run now, in order, and with them all that is due before. */
+/* Processes all events in the reorder buffer, and the timers due before them, in time order. For use after the last
+ * input. */
 void pipeline_run_waiting(struct pipeline *pipeline);
-/* No more inputs: everything that is held leaves now, in order of streams and operators. */
+/* Emits all open windows and buffered events, in stream and operator order. For use after the last input. */
 void pipeline_flush(struct pipeline *pipeline);
 
-/* ---- state: what the operators remember, and the clock. Equal histories have equal bytes. ---- */
-/* Are there operators that remember, and do they remember anything now? */
+/* ---- State and snapshots ---- */
+/* pipeline_is_stateful() returns true if the program has stateful operators. pipeline_has_state() returns true if any
+ * of them currently holds state. */
 bool pipeline_can_remember(const struct pipeline *pipeline);
 bool pipeline_has_state(const struct pipeline *pipeline);
+/* Appends a snapshot of the operator state and the clock. Identical histories produce identical bytes. */
 void pipeline_write_state(const struct pipeline *pipeline, struct bytes_buffer *out);
-/* Into a new pipeline: it goes on as the other one would have. What a stream remembered that is another one now, or shares its inputs with another
- * number of replicas, is forgotten: `forgotten` says why, and names the streams. ERR_CORRUPT: the pipeline is as new. */
+/* Restores a snapshot into a new pipeline. A stream's state is discarded if its definition or the partitioning across
+ * replicas has changed. The reason and the affected streams are appended to `reset_reason`. On ERR_CORRUPT, the
+ * pipeline is left without state. */
 MUST_CHECK int pipeline_read_state(struct pipeline *pipeline, struct bytes state, struct text_builder *forgotten);
 
-/* The same for one that runs. ERR_INVALID, ERR_CORRUPT: these bytes are not all of this program, and nothing has changed. */
+/* Replaces the state of a running pipeline. Returns ERR_INVALID if the snapshot does not fully match the program, or
+ * ERR_CORRUPT if it is malformed. The state is unchanged on error. */
 MUST_CHECK int pipeline_replace_state(struct pipeline *pipeline, struct bytes state);
 
-/* Another number of replicas: a new pipeline takes what is its own from the state that each replica of before had behind the same input, one after the other.
- * `forgotten` as above, also for streams whose keys do not show the partition key. ERR_CONFLICT: the state holds values of another replica, or is of another
- * number of them. After any error the pipeline remembers nothing. */
+/* Identifies one replica of the configuration before a rescale. */
 struct pipeline_share {
     uint32_t replica, replicas;
 };
+/* Imports the partitions that this new replica owns from the snapshot of a previous replica. Call it once per previous
+ * replica. All snapshots must have been taken after the same input. Streams whose state is discarded are listed in
+ * `reset_reason`, including those not keyed by the partition key. Returns ERR_CONFLICT if the snapshot does not belong
+ * to `from`, or ERR_CORRUPT if it is malformed. Any error clears all state. */
 MUST_CHECK int pipeline_take_share(struct pipeline *pipeline, struct bytes state, struct pipeline_share from, struct text_builder *forgotten);
-/* After the last of them, before anything else: their clocks differed, and what was due in between happens. */
+/* Call this directly after the last pipeline_import_share(). It advances the clock to that of the latest snapshot and
+ * fires the timers that become due. */
 void pipeline_join_shares(struct pipeline *pipeline);
 void pipeline_forget(struct pipeline *pipeline);
 
-struct pipeline_checkpoint {                 /* what a pipeline that runs remembers at one moment; borrowed for the callback */
-    int result;                              /* of pipeline_replace_state, if other bytes were to take its place */
+struct pipeline_checkpoint { /* A snapshot of a running pipeline. Valid only during the callback. */
+    int result; /* The result of pipeline_replace_state(), if a restore was requested. */
     struct bytes state;
-    uint64_t events;                         /* inputs so far */
+    uint64_t events; /* Number of inputs processed so far. */
 };
 typedef void (*pipeline_checkpoint_fn)(void *arg, const struct pipeline_checkpoint *checkpoint);
 
-/* Ends a batch: gives the arena back. Call it after each read of the connection, or after each input. */
+/* Resets the arena. Call this after each read from the connection, or after each input. */
 void pipeline_batch_end(struct pipeline *pipeline);
 
-/* ---- counters; since pipeline_create ---- */
-/* Conservation: events_in == events_passed + events_filtered + events_rejected + events_unrouted + events_failed, always.
- * /metrics: events_in_total = events_in; events_out_total = outputs_published + outputs_terminal; events_filtered_total =
- * events_filtered + events_unrouted; dead_lettered_total = events_rejected by reason; errors_total{eval} = errors_eval. */
+/* ---- Counters ---- */
+/* Invariant: events_in == events_passed + events_filtered + events_rejected + events_unrouted + events_failed.
+ *
+ * The counters map to metrics as follows:
+ * - events_in_total = events_in
+ * - events_out_total = outputs_published + outputs_terminal
+ * - events_filtered_total = events_filtered + events_unrouted
+ * - dead_lettered_total = events_rejected, by reason
+ * - errors_total{eval} = errors_eval */
 #define PIPELINE_REJECT_REASONS 7
-#define PIPELINE_REJECTED_NO_TIME 5          /* of the reasons: no time can be read where `time:` says, or it lies far in the future */
+/* Indexes into pipeline_reject_reasons for an event time that is unreadable or too far in the future. */
+#define PIPELINE_REJECTED_NO_TIME 5
 #define PIPELINE_REJECTED_AHEAD 6
 struct pipeline_counters {
     uint64_t events_in;
@@ -213,53 +265,55 @@ struct pipeline_counters {
         };
         uint64_t events_by_fate[PIPELINE_FATES];
     };
-    uint64_t events_held;                    /* passed without an output */
-    uint64_t events_late;                    /* filtered because the clock was past their time, */
-    uint64_t last_late_by_ms;                /* so far by the last one */
-    uint64_t events_of_others;               /* filtered because another replica takes them */
-    uint64_t events_early;                   /* more than LIMIT_WAITING_EVENTS_MAX waited for their time: the oldest ran before it */
-    uint64_t rejected_by_reason[PIPELINE_REJECT_REASONS];   /* in the order of pipeline_reject_reasons */
+    uint64_t events_held; /* Inputs that passed without producing an immediate output. */
+    uint64_t events_late; /* Events filtered because they were older than the watermark. */
+    uint64_t last_late_by_ms; /* How far the most recent late event was behind the watermark. */
+    uint64_t events_of_others; /* Events filtered because they belong to another replica. */
+    uint64_t events_early; /* Events released early because the reorder buffer exceeded LIMIT_WAITING_EVENTS_MAX. */
+    uint64_t rejected_by_reason[PIPELINE_REJECT_REASONS]; /* Indexed like pipeline_reject_reasons. */
     uint64_t outputs_published;
     uint64_t outputs_terminal;
-    uint64_t outputs_dropped_topic;          /* `${...}` was null or nested, or the topic is not valid */
-    uint64_t outputs_dropped_size;           /* larger than LIMIT_PAYLOAD_BYTES_MAX */
-    uint64_t errors_eval;                    /* calls too deep, loops too long, too many steps */
-    uint64_t lines_dropped;                  /* `.print` and `.log` beyond the limit per second */
-    uint64_t last_event_ms;                  /* now_ms of the last input; 0 if there was none */
+    uint64_t outputs_dropped_topic; /* Outputs with an invalid topic, or with a null, array or map in `${...}`. */
+    uint64_t outputs_dropped_size; /* Outputs that exceeded LIMIT_PAYLOAD_BYTES_MAX or the output budget. */
+    uint64_t errors_eval; /* Evaluations that hit a limit, such as call depth, loop iterations or steps. */
+    uint64_t lines_dropped; /* Lines from `.print` and `.log` that exceeded the rate limit. */
+    uint64_t last_event_ms; /* Arrival time of the last input, or 0 if there was none. */
 };
 extern const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS];
-/* They begin anew: until now the pipeline has only followed another one, which has counted. */
+/* Resets the counters. A standby calls this on takeover because the primary has already counted the replayed inputs. */
 void pipeline_reset_counters(struct pipeline *pipeline);
 const struct pipeline_counters *pipeline_counters(const struct pipeline *pipeline);
-/* An operator that may keep events back, in the order of the program, and its numbers since pipeline_create. The sources of a stream are one, too: with
- * `time:` events wait there for their time, those of all sources in one room, which is counted at the first one. */
+/* Statistics of an operator that can filter or buffer events. The sources of a stream are reported together as one
+ * operator. The reorder buffer is shared by all sources and is reported with the first one. */
 struct pipeline_operator {
     struct text stream;
-    const char *name;                        /* "where", "window", ... */
-    uint32_t position;                       /* in the chain of its stream, from 1; 0: its sources, or the conditions of its branches */
-    uint32_t line;                           /* of its word; of its stream if it has none */
-    const struct program_clause *clauses;    /* of a condition, the parts between its `and`; see vpl_options.has_clauses */
+    const char *name; /* For example, "where" or "window". */
+    uint32_t position; /* 1-based position in the stream, or 0 for the stream's sources or merge conditions. */
+    uint32_t line; /* Source line of the operator, or of the stream if the operator is implicit. */
+    const struct program_clause *clauses; /* The `and` clauses of a condition. Requires vpl_options.has_clauses. */
     uint32_t clauses_count;
     union {
-        struct { uint64_t events_in, events_out, partitions, bytes, evicted, late; };        /* late: only `.from` has such events */
+        /* `late` applies only to `.from`. */
+        struct { uint64_t events_in, events_out, partitions, bytes, evicted, late; };
         uint64_t numbers[6];
     };
 };
-/* Any thread may ask. What is remembered is as pipeline_measure found it. */
+/* These two functions list the operators in program order and may be called from any thread. State sizes are those of
+ * the last pipeline_measure(). */
 uint32_t pipeline_operators_count(const struct pipeline *pipeline);
 struct pipeline_operator pipeline_operator(const struct pipeline *pipeline, uint32_t index);
-/* Returns how much all operators have evicted. */
+/* Updates the state sizes that pipeline_operator() reports. Returns the total number of evictions. */
 uint64_t pipeline_measure(struct pipeline *pipeline);
-/* What all operators remember at this moment. */
+/* Returns the memory currently used by operator state. */
 uint64_t pipeline_memory_bytes(const struct pipeline *pipeline);
 /* A source that has received messages of other types and has accepted none. Valid until pipeline_free. */
 struct pipeline_mismatch {
     struct text stream, filter;
-    struct text expected, received;          /* event types; `received` is untrusted input and may be truncated */
+    struct text expected, received; /* Event types. `received` is untrusted input and may be truncated. */
 };
-/* Returns each such source once, or false if there is no new one. Cheap enough to call after every batch. */
+/* Reports each source with a type mismatch once. Returns false if there is no new mismatch. This is cheap enough to
+ * call after every batch. */
 bool pipeline_next_mismatch(struct pipeline *pipeline, struct pipeline_mismatch *out);
-/* How many streams the program has. */
 uint32_t pipeline_streams_count(const struct pipeline *pipeline);
-/* Of errors_eval those of one stream, by its index in program->streams. */
+/* Returns the number of evaluation errors in program->streams[stream]. */
 uint64_t pipeline_stream_errors(const struct pipeline *pipeline, uint32_t stream);

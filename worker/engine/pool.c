@@ -1,23 +1,28 @@
+/* Size-class allocator for operator state, and its policy for returning memory to the system. */
 #include "worker/engine/pool.h"
 
 #include "common/base/mem.h"
 
-#define FREE_BYTES_MIN (1u << 20)        /* the windows of some thousand devices end together, and begin again */
-#define FREE_PART 4u                     /* of what is in use */
-#define SPARE_TIMES_MAX 2u               /* the most that was in use: rows grow through several sizes, but keys may never have the same again */
+/* Free memory that may always be cached. Enough for a few thousand windows that close and reopen together. */
+#define FREE_BYTES_MIN (1u << 20)
+#define FREE_PART 4u /* In addition, 1/4 of the memory in use may be cached. */
+/* Caps spare_bytes at this multiple of the peak usage. Growing rows pass through several size classes and need more
+ * than the peak. The cap is needed because some key sizes may never recur. */
+#define SPARE_TIMES_MAX 2u
 #define LARGE_BYTES_MIN (1u << 20)
-#define HEAP_PAGES 32u                   /* huge ones in the heap of a thread: its next heap may lie below */
+#define HEAP_PAGES 32u /* Huge pages per malloc thread heap. The thread's next heap may be at a lower address. */
 #define FALLEN_BYTES_MIN (8u << 20)
-#define FALLING_BYTES_MIN (32u << 10)    /* so few pieces hold few pages */
+#define FALLING_BYTES_MIN (32u << 10) /* Below this usage, too few pages are pinned to justify another trim. */
 
-#define HEADER_BYTES 8u                  /* that malloc adds: with them a piece fills its steps */
+#define HEADER_BYTES 8u /* malloc's overhead per chunk. Size classes include it so that no padding is wasted. */
 
-/* Sizes go by steps of 16 bytes up to 1 KiB, then by eight steps to twice as much. */
+/* Size classes are 16 bytes apart up to 1 KiB. Above that, there are eight classes per doubling. */
 #define STEP_BYTES 16u
 #define SMALL_BYTES 1024u
 #define SMALL_SIZES (SMALL_BYTES / STEP_BYTES)
 
-static inline size_t index_of(size_t size_bytes)            /* of the least size that has room; POOL_SIZES or more: there is none */
+/* Returns the smallest size class that fits. The result is POOL_SIZES or more if no class fits. */
+static inline size_t index_of(size_t size_bytes)
 {
     size_t last = size_bytes + HEADER_BYTES - 1;
     if (last < SMALL_BYTES) return last / STEP_BYTES + 1;
@@ -36,8 +41,8 @@ size_t pool_room(size_t size_bytes)
     return index < POOL_SIZES ? room_at(index) : size_bytes;
 }
 
-/* A heap grows at its end when it is full: what it leaves behind can be one huge page. With small ones, each event of a large state waits until its
- * page is looked up, and a copy of the process holds everything up while it copies their addresses. */
+/* Converts the previous region to a huge page once the heap has filled it and grown past it. With small pages, a large
+ * state causes a TLB miss on each event, and fork() blocks for longer while it copies the page tables. */
 static void note_page(struct pool *pool, uintptr_t page)
 {
     if (page == pool->last_page + 1 && pool->used_bytes > LARGE_BYTES_MIN) mem_make_huge_page(pool->last_page);
@@ -54,7 +59,8 @@ __attribute__((noinline)) static void *ask_system(struct pool *pool, size_t inde
     size_t size_bytes = room_at(index), again = pool->sizes[index].given > 0 ? size_bytes : 0;
     pool->sizes[index].given -= again > 0;
     if (pool->spare_bytes < SPARE_TIMES_MAX * pool->most_bytes) pool->spare_bytes += again;
-    pool->least_free_bytes -= size_bytes < pool->least_free_bytes ? size_bytes : pool->least_free_bytes;      /* as if one of those had fitted */
+    /* Account for the allocation as if a free list had served it. */
+    pool->least_free_bytes -= size_bytes < pool->least_free_bytes ? size_bytes : pool->least_free_bytes;
     return new_piece(pool, size_bytes);
 }
 void *pool_alloc(struct pool *pool, size_t size_bytes)
@@ -87,8 +93,11 @@ static void give_back_all(struct pool *pool)
     for (size_t i = 0; pool->sizes != NULL && i < POOL_SIZES; i++)
         while (pool->sizes[i].free != NULL) give_back_one(pool, i);
 }
-/* free() alone leaves the system nothing while a piece behind it is in use. Where as much comes as goes, it stays for that. Partitions end in any order,
- * and each piece holds its page: so most pages are free only when the last pieces go, and a fall is followed to its end. */
+/* Returns true if usage has dropped enough to trim the heap. free() alone cannot return memory below a chunk that is
+ * still in use. Memory that is reused regularly (spare_bytes) counts as needed.
+ *
+ * Partitions expire in any order and each chunk pins its page, so most pages become free only near the end of a
+ * decline. Trimming is therefore repeated while usage keeps falling. */
 static bool has_fallen(const struct pool *pool)
 {
     size_t wanted = pool->used_bytes + pool->spare_bytes;
@@ -110,9 +119,11 @@ static void keep(struct pool *pool, void *piece, size_t index)
     pool->sizes[index].free = piece;
     pool->free_bytes += room_at(index);
     if (!has_too_much(pool)) return;
-    pool->hand = (pool->hand + 1) % POOL_SIZES;             /* else sizes that nobody wants any more leave no room for those that come and go */
+    /* Shrink all size classes in rotation, so that unused classes do not crowd out active ones. */
+    pool->hand = (pool->hand + 1) % POOL_SIZES;
     give_back_one(pool, pool->hand);
-    for (int i = 0; i < 2 && has_too_much(pool); i++) give_back_one(pool, index);      /* two: fewer are allowed each time */
+    /* Release up to two chunks, because each free also lowers the cache limit. */
+    for (int i = 0; i < 2 && has_too_much(pool); i++) give_back_one(pool, index);
 }
 void pool_free(struct pool *pool, void *piece, size_t size_bytes)
 {

@@ -1,36 +1,45 @@
-/* Memory of what operators remember: pieces of a few sizes, used again without asking the system; what is free beyond a part of what is in use is
- * given back. Where windows of many devices end together and begin again, what was given back is soon asked for again: so much stays then, for as long as
- * it is used from one pool_review to the next. */
+/* Allocator for operator state, with one free list per size class.
+ *
+ * Free memory beyond a fraction of the memory in use is returned to the system. When many windows close and reopen
+ * together, that memory is soon needed again. The pool detects this and caches more memory, until pool_review() finds
+ * that it went unused.
+ *
+ * A pool is not thread-safe. Allocation never returns NULL. */
 #pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
-#define POOL_SIZES 113u                  /* of pieces up to 64 KiB; larger ones are the system's */
+#define POOL_SIZES 113u /* Number of size classes. Chunks above 64 KiB bypass the free lists. */
 
 struct pool_size {
-    void *free;                          /* each piece begins with the next one */
-    uint32_t given;                      /* pieces that were given back, and not asked for again */
+    void *free; /* Free list. The first word of each chunk points to the next chunk. */
+    uint32_t given; /* Chunks that were returned to the system and not yet allocated again. */
 };
-struct pool {                            /* zeroed is empty */
-    struct pool_size *sizes;             /* POOL_SIZES; NULL before the first piece: most operators never want one */
-    uint32_t hand;                       /* the size that is next to give a piece back */
+struct pool { /* A zeroed pool is ready for use. */
+    struct pool_size *sizes; /* POOL_SIZES entries. Allocated on first use because most operators never need them. */
+    uint32_t hand; /* Round-robin cursor that selects the size class to shrink. */
     size_t free_bytes;
-    size_t used_bytes;                   /* what operators hold */
-    size_t held_bytes;                   /* the same without spare room, each copy counted: equal for equal states, so they reach a limit together */
-    size_t blocks;                       /* pieces that values hold (held.h) */
-    size_t most_bytes;                   /* of these, since the system got back what was free */
-    size_t trimmed_bytes;                /* in use then; 0: hardly any */
-    size_t spare_bytes;                  /* of the pieces that were asked for again: so many more may be free */
-    size_t least_free_bytes;             /* since the last review */
-    uintptr_t last_page;                 /* the highest huge page on which a piece lies */
+    size_t used_bytes; /* Memory currently allocated to operators. */
+    /* Size of the state without unused capacity, counting shared blocks once per reference. Equal states have equal
+     * sizes, so they reach the state limit at the same point. */
+    size_t held_bytes;
+    size_t blocks; /* Number of blocks owned by retained values. */
+    size_t most_bytes; /* Maximum of used_bytes since the last trim. */
+    size_t trimmed_bytes; /* used_bytes at the last trim, or 0 if that was negligible. */
+    size_t spare_bytes; /* Extra free memory that the pool may cache. Grows when released chunks are needed again. */
+    size_t least_free_bytes; /* Minimum of free_bytes since the last pool_review(). */
+    uintptr_t last_page; /* Number of the highest huge page that contains a chunk. */
 };
-/* What a piece of that size has room for. */
+/* Returns the usable size of a chunk allocated with `size_bytes`. */
 size_t pool_room(size_t size_bytes);
-/* Not zeroed. */
+/* Returns uninitialized memory. */
 void *pool_alloc(struct pool *pool, size_t size_bytes);
-void pool_free(struct pool *pool, void *piece, size_t size_bytes);             /* with the size that was asked for; NULL allowed */
-bool pool_has_spare(const struct pool *pool);                                  /* a review may give it back */
-void pool_review(struct pool *pool);     /* if some of it was not used since the last one */
-void pool_close(struct pool *pool);      /* everything was given back */
+/* Frees a chunk. Pass the size that it was allocated with. Accepts NULL. */
+void pool_free(struct pool *pool, void *piece, size_t size_bytes);
+/* True if the pool caches extra memory that pool_review() may release. */
+bool pool_has_spare(const struct pool *pool);
+/* Releases the cached memory if too much of it went unused since the last call. */
+void pool_review(struct pool *pool);
+void pool_close(struct pool *pool); /* Destroys the pool. All chunks must have been freed. */

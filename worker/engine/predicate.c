@@ -1,10 +1,11 @@
+/* Prepares and evaluates simple conditions without the VM. */
 #include "worker/engine/predicate.h"
 
 #include <math.h>
 
 #include "common/base/mem.h"
 
-/* More than the digits of any number_short: a bound there is none. */
+/* Exceeds the digits of any struct number_short, so a range that ends here is effectively unbounded. */
 #define DECIMAL_LIMIT 1000000000
 
 #define ORDER_BIT(order) (1u << (order))
@@ -22,10 +23,10 @@ static uint8_t orders_of(enum predicate_kind kind)
     UNREACHABLE();
 }
 
-/* ---- comparisons with a number as ranges ---- */
+/* ---- Converting numeric comparisons to ranges ---- */
 #define TWO_63 9223372036854775808.0
 
-struct neighbours {           /* of a number among ints or floats: the last one not above it, the first one not below it */
+struct neighbours { /* The nearest integers and floats at or below (floor) and at or above (ceil) a number. */
     int64_t int_floor, int_ceil;
     bool has_int_floor, has_int_ceil;
     double float_floor, float_ceil;
@@ -98,7 +99,8 @@ static struct predicate_decimals decimals_of(const struct predicate_ranges *r, u
     double power = pow(10, decimals);
     if (decimals == 0) return (struct predicate_decimals){ .low = clamp((double)r->int_low), .high = clamp((double)r->int_high) };
     struct predicate_decimals d = { .low = clamp(r->float_low * power), .high = clamp(r->float_high * power) };
-    if (d.low > -DECIMAL_LIMIT) d.low--;                    /* rounding has moved either by less than one: */
+    /* Rounding may have moved each bound by less than 1. Widen the range, then narrow it exactly. */
+    if (d.low > -DECIMAL_LIMIT) d.low--;
     if (d.high < DECIMAL_LIMIT) d.high++;
     while (d.low < DECIMAL_LIMIT && d.low / power < r->float_low) d.low++;
     while (d.high > -DECIMAL_LIMIT && d.high / power > r->float_high) d.high--;
@@ -112,7 +114,7 @@ static bool is_comparison(enum predicate_kind kind)
 
 static void find_shared_paths(struct predicate_set *set, uint32_t paths_count)
 {
-    uint32_t *tests = mem_zalloc_array(paths_count + 1, sizeof *tests);   /* by path */
+    uint32_t *tests = mem_zalloc_array(paths_count + 1, sizeof *tests); /* Number of tests per path. */
     for (uint32_t i = 0; i < set->count; i++)
         if (set->tests[i].path != PROGRAM_NONE) tests[set->tests[i].path]++;
     for (uint32_t i = 0; i < set->count; i++) set->tests[i].is_path_shared = set->tests[i].path != PROGRAM_NONE && tests[set->tests[i].path] > 1;
@@ -152,7 +154,7 @@ __attribute__((noinline)) static bool any_is_within(struct vm *vm, const struct 
 {
     return predicate_is_within(test, event_path(&vm->work, vm->event, vm->program, test->path));
 }
-/* What most conditions ask for is a number that stands in the message, and nobody has read it yet. */
+/* Evaluates a range test, with a fast path for a short, unparsed number in a top-level field. */
 __attribute__((noinline)) static bool range_is_true(struct vm *vm, const struct predicate_test *test)
 {
     const struct event *event = vm->event;
@@ -171,7 +173,7 @@ __attribute__((noinline)) static bool range_is_true(struct vm *vm, const struct 
 
 static bool is_true(const struct predicate_set *set, struct vm *vm, const struct predicate_test *test);
 
-/* A comparison with a number that was read before needs no call. */
+/* Evaluates a child test. A range test on a cached value is handled inline. */
 static inline bool is_child_true(const struct predicate_set *set, struct vm *vm, uint32_t index)
 {
     const struct predicate_test *test = &set->tests[index];
@@ -225,7 +227,7 @@ static bool is_true(const struct predicate_set *set, struct vm *vm, const struct
     UNREACHABLE();
 }
 
-/* Apart from predicate_ask, which then needs no stack. */
+/* Not inlined, so that predicate_evaluate() needs no stack frame. */
 __attribute__((noinline)) static bool tree_is_true(const struct predicate_set *set, struct vm *vm, const struct predicate_test *test)
 {
     return is_true(set, vm, test);

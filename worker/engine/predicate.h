@@ -1,5 +1,6 @@
-/* Conditions made only of comparisons of a path with a constant, without the machine. They mean exactly what the code of the same
- * condition means, which stays the definition: tests run both. */
+/* Evaluates simple conditions without the VM. A predicate consists only of comparisons between a path and a constant.
+ * It must give exactly the same result as the condition's bytecode, and the tests compare the two. Use these functions
+ * only on the pipeline's thread. */
 #pragma once
 
 #include <stdbool.h>
@@ -8,29 +9,30 @@
 #include "common/json/number_short.h"
 #include "worker/engine/vm.h"
 
-/* A comparison with a number is true of the ints in one closed range and of the floats in another. */
+/* A numeric comparison expressed as two closed ranges, one for integers and one for floats. */
 struct predicate_ranges {
     int64_t int_low, int_high;
     double float_low, float_high;
 };
-/* The same for what stands in a message, digits / 10^decimals, without a division: the branch behind a condition is what the processor
- * guesses worst, and it waits for this. */
-struct predicate_decimals {   /* of the digits */
+/* A numeric comparison expressed as a range of decimal digits, where value = digits / 10^decimals. This allows testing
+ * a number in a message without a division. Latency matters here because the branch on the result is often
+ * mispredicted. */
+struct predicate_decimals {
     int32_t low, high;
 };
 
 struct predicate_test {
     enum predicate_kind kind;
-    bool is_range;            /* a comparison with a number: `ranges` counts */
-    bool is_outside;          /* ... and it is true of everything else */
-    bool is_path_shared;      /* with other tests: the number is worth keeping */
-    uint8_t orders;           /* <, <=, >, >=: a bit for each enum value_order that makes it true */
+    bool is_range; /* The test is a numeric comparison, so `ranges` is valid. */
+    bool is_outside; /* The range test is negated (for !=). */
+    bool is_path_shared; /* Other tests read the same path, so the parsed number is worth caching. */
+    uint8_t orders; /* For <, <=, > and >=, a bitmap of the enum value_order results that satisfy the test. */
     uint32_t path;
-    uint32_t field;           /* of a path that is only a field of the message; else PROGRAM_NONE */
+    uint32_t field; /* Index of the field if the path is a top-level field, otherwise PROGRAM_NONE. */
     uint32_t child;
     uint32_t next;
     struct predicate_ranges ranges;
-    struct predicate_decimals decimals[NUMBER_SHORT_DECIMALS_MAX + 1];   /* by their number */
+    struct predicate_decimals decimals[NUMBER_SHORT_DECIMALS_MAX + 1]; /* Indexed by the number of decimal places. */
     struct value value;
 };
 
@@ -39,13 +41,15 @@ struct predicate_set {
     struct predicate_test tests[];
 };
 
-/* One test for each of program.predicates. Call it after the globals are set. The caller owns the result. */
+/* Creates one test per entry of program.predicates. The globals must already be evaluated. Free the result with
+ * predicate_set_free(). */
 struct predicate_set *predicate_set_create(const struct vm *vm);
 void predicate_set_free(struct predicate_set *set);
-/* Valid as long as the set. */
+/* The returned test is owned by the set. */
 static inline const struct predicate_test *predicate_get(const struct predicate_set *set, uint32_t index) { return &set->tests[index]; }
 
-static inline bool predicate_is_within(const struct predicate_test *test, struct value v)   /* of a range */
+/* Applies a range test to `v`. Requires test->is_range. */
+static inline bool predicate_is_within(const struct predicate_test *test, struct value v)
 {
     const struct predicate_ranges *r = &test->ranges;
     bool is_inside = false;
@@ -54,20 +58,20 @@ static inline bool predicate_is_within(const struct predicate_test *test, struct
     return is_inside != test->is_outside;
 }
 
-/* predicate_is_true of what was not read before. */
+/* Slow path of predicate_is_true(), used unless the test is a range test on a cached value. */
 bool predicate_ask(const struct predicate_set *set, struct vm *vm, const struct predicate_test *test);
-/* Of the current event; false once the work's budget is spent, as code then is. */
+/* Tests vm->event. As with bytecode, the result is false once the step budget is exhausted. */
 static inline bool predicate_is_true(const struct predicate_set *set, struct vm *vm, const struct predicate_test *test)
 {
     bool is_known = test->is_range && vm->event->kind != EVENT_BUILT && vm->event->cache[test->path].kind != VALUE_UNSET;
     return (is_known ? predicate_is_within(test, vm->event->cache[test->path]) : predicate_ask(set, vm, test)) && !work_is_spent(&vm->work);
 }
 
-/* A condition that is one comparison of a path with a value known at load. */
+/* A single comparison between a path and a value that is fixed at load time. */
 struct predicate_comparison {
-    enum predicate_kind kind; /* EQUAL to GREATER_EQUAL */
+    enum predicate_kind kind; /* In the range PREDICATE_EQUAL to PREDICATE_GREATER_EQUAL. */
     uint32_t path;
     struct value value;
 };
-/* False: it is something else. */
+/* Fills *out and returns true if the predicate is a single comparison. */
 bool predicate_as_comparison(const struct predicate_set *set, uint32_t index, struct predicate_comparison *out);

@@ -1,12 +1,18 @@
-/* With many partitions an event waits three times for memory: for the slot of its key, for its cell, for the rows of that. That takes longer than all the
- * rest. So the keys of messages that are there already are guessed early, and what they will need is fetched while others run (software-pipelined
- * prefetching: Chen, Ailamaki, Gibbons, Mowry, "Improving hash join performance through prefetching", 2004). Nothing but time depends on it. */
+/* Prefetches operator state for upcoming messages.
+ *
+ * With many partitions, each event causes three cache misses: the hash slot, the cell and the cell's rows. These misses
+ * dominate the processing time. This module guesses the keys of queued messages and prefetches their state while
+ * earlier messages are processed. A wrong guess affects only performance.
+ *
+ * The technique is software-pipelined prefetching from Chen, Ailamaki, Gibbons and Mowry, "Improving hash join
+ * performance through prefetching" (2004). */
 #include "common/json/number_short.h"
 #include "worker/engine/streams.h"
 
-#define CELLS_MANY 100000u               /* fewer are mostly in a cache, and guessing costs more than it saves */
+#define CELLS_MANY 100000u /* Smaller stores mostly fit in the CPU cache, so prefetching does not pay off. */
 
-/* Of the message: the one that the stage's key mostly is. Empty: it has none, or one that is computed. */
+/* Returns the name of the message field that probably holds the stage's key. The result is empty if the stage has no
+ * key or a computed key. */
 static struct text field_of_key(const struct pipeline *p, const struct stage *stage)
 {
     if (stage->op == NULL) return TEXT("");
@@ -37,7 +43,7 @@ bool pipeline_wants_prefetch(struct pipeline *p)
     return true;
 }
 
-/* What follows the name: that stands where it stood last time, as a rule. */
+/* Returns the payload text after the key's field name. Tries the offset from the previous message first. */
 static struct text behind_name(struct prefetch *ahead, struct text payload)
 {
     struct text name = text_builder_view(&ahead->name);
@@ -51,7 +57,8 @@ static struct text behind_name(struct prefetch *ahead, struct text payload)
     return text_slice(payload.data + at, payload.length - at);
 }
 
-/* A guess, of any bytes: right for plain texts and whole numbers that are not negative. */
+/* Guesses the JSON value at the start of `rest`, which may be arbitrary bytes. The guess is correct for unescaped
+ * strings and non-negative integers. */
 static struct value value_in_front(struct text rest)
 {
     if (rest.length > 0 && rest.data[0] == '"') {
@@ -67,7 +74,8 @@ static struct value value_in_front(struct text rest)
     return value_int((int64_t)number);
 }
 
-/* All are asked for together: the processor stands still while it looks up their pages, and can do that for several at a time. */
+/* The prefetches are issued together because each one can stall on a TLB miss, and the CPU can resolve several misses
+ * in parallel. */
 void pipeline_prefetch(struct pipeline *p, struct bytes payload)
 {
     struct prefetch *ahead = &p->ahead;

@@ -1,9 +1,10 @@
+/* Builds the messages that explain why an event was dropped, was buffered or failed. */
 #include "worker/engine/reason.h"
 
 #include "common/base/clock.h"
 
 #define DAY_MS 86400000
-#define VALUE_BYTES_MAX 60u              /* of each value shown */
+#define VALUE_BYTES_MAX 60u /* Longer values are truncated in messages. */
 
 static void tell(const struct pipeline *p, uint32_t stream, struct pipeline_reason *reason)
 {
@@ -26,7 +27,7 @@ static void append_value(struct text_builder *out, struct value value)
     text_append_format(out, " = %.*s%s", TEXT_ARGS(shown), json.length > shown.length ? "..." : "");
 }
 
-/* " (a.b = 7, c missing, prev(c) = 3)" */
+/* Appends the values that the clause reads, such as " (a.b = 7, c missing, prev(c) = 3)". */
 static void append_values(struct pipeline *p, const struct event *event, const struct program_clause *clause, struct text_builder *out)
 {
     const struct program_reads *reads = &clause->reads;
@@ -46,7 +47,8 @@ static void append_values(struct pipeline *p, const struct event *event, const s
     if (reads->paths_count + clause->terms_count > 0) text_append_char(out, ')');
 }
 
-/* "a.b" and its number; nothing if it is none. */
+/* If the first path in `reads` holds a number, appends the path to `field` and returns the number. Otherwise returns
+ * 0. */
 static double read_number(struct pipeline *p, const struct event *event, const struct program_reads *reads, struct text_builder *field)
 {
     struct value value = reads->paths_count == 0 ? value_null() : event_path(&p->vm.work, event, p->program, reads->paths[0]);
@@ -55,7 +57,7 @@ static double read_number(struct pipeline *p, const struct event *event, const s
     return value_as_double(value);
 }
 
-/* False: it is true. */
+/* Reports the clause if the event does not satisfy it. Returns true if a reason was reported. */
 static bool tell_clause(struct pipeline *p, uint32_t stream, const struct program_clause *clause, const struct event *event)
 {
     OWNED(text_builder) text = { 0 }, field = { 0 };
@@ -70,19 +72,19 @@ static bool tell_clause(struct pipeline *p, uint32_t stream, const struct progra
     return true;
 }
 
-/* Of each branch the first one that is not true. */
+/* Reports the first unsatisfied clause of each branch. */
 static void tell_clauses(struct pipeline *p, uint32_t stream, const struct program_clause *clauses, uint32_t count, const struct event *event)
 {
     struct work *work = &p->vm.work;
     uint64_t steps_left = work->steps_left, faults = work->faults, own_faults = work->budgets[stream].faults;
     uint32_t told = PROGRAM_NONE;
     void (*on_print)(void *self, const struct value *args, uint32_t args_count) = p->vm.on_print;
-    p->vm.on_print = NULL;                                  /* it has been printed */
+    p->vm.on_print = NULL; /* Suppress print(), which already ran in the first evaluation. */
     work->steps_left = LIMIT_EVALUATION_STEPS_MAX;
     for (uint32_t i = 0; i < count; i++)
         if (clauses[i].branch != told && tell_clause(p, stream, &clauses[i], event)) told = clauses[i].branch;
     if (told == PROGRAM_NONE)
-        tell(p, stream, &(struct pipeline_reason){ .text = text_of(steps_left == 0 ? "its condition takes too much work" : "its condition is not true") });
+        tell(p, stream, &(struct pipeline_reason){ .text = text_of(steps_left == 0 ? "the condition exceeded the step limit" : "the condition is not true") });
     p->vm.on_print = on_print;
     work->steps_left = steps_left;
     work->faults = faults;
@@ -99,13 +101,14 @@ void reason_of_branch(struct pipeline *p, uint32_t stream, const struct program_
     tell_clauses(p, stream, input->clauses, input->clauses_count, event);
 }
 
-/* "window until 12:42:00", in UTC as all times; with the date if that is a day or more away. */
+/* Describes a buffered event, such as "window until 12:42:00". The time is in UTC and includes the date if it is at
+ * least a day away. */
 static void append_held(const struct pipeline *p, struct stage *stage, struct text_builder *out)
 {
     char until[CLOCK_RFC3339_BYTES];
     const struct cell *cell = stage->op->kind == OPERATOR_WINDOW ? store_find(&stage->store, p->key) : NULL;
     if (cell == NULL || cell->due_ms > CLOCK_MS_MAX || cell->due_ms < 0) {
-        text_append_format(out, "%s waits for more", stage->op->word);
+        text_append_format(out, "%s is waiting for more events", stage->op->word);
         return;
     }
     clock_format_rfc3339(cell->due_ms, until);
@@ -115,12 +118,13 @@ static void append_held(const struct pipeline *p, struct stage *stage, struct te
 
 void reason_of_stage(const struct pipeline *p, struct stage *stage, uint64_t events_out_before)
 {
-    bool is_row = stage->op->kind == OPERATOR_LOOKUP;       /* for its table: events go on, with or without one */
+    /* A lookup forwards every event. It consumes only table rows, which need no reason. */
+    bool is_row = stage->op->kind == OPERATOR_LOOKUP;
     if (is_row || stage->events_out > events_out_before) return;
     OWNED(text_builder) text = { 0 };
     if (p->is_kept) append_held(p, stage, &text);
-    else if (stage->op->kind == OPERATOR_MATCH) text_append_cstr(&text, "no step of the sequence waits for it");
-    else text_append_format(&text, "kept back by `%s`", stage->op->word);
+    else if (stage->op->kind == OPERATOR_MATCH) text_append_cstr(&text, "the event does not start or advance the sequence");
+    else text_append_format(&text, "dropped by `%s`", stage->op->word);
     tell(p, stage->stream, &(struct pipeline_reason){ .line = stage->op->line, .is_held = p->is_kept, .text = text_builder_view(&text),
                                                       .rule = text_of(p->is_kept ? stage->op->word : "") });
 }

@@ -1,13 +1,16 @@
-/* Why does an event go no further? For pipeline_options.on_reason. The condition is evaluated again, part by part, at no cost for the event. */
+/* Reports why an event was dropped or buffered, through pipeline_options.on_reason. Conditions are evaluated again
+ * clause by clause, without charging the event's budget. Use these functions only on the pipeline's thread. */
 #pragma once
 
 #include "worker/engine/streams.h"
 
 void reason_of_condition(struct pipeline *p, uint32_t stream, const struct program_operator *op, const struct event *event);
-/* An event that `stage` did not pass on; p->is_kept: it has it. Silent if others have left it. */
+/* Reports an event that `stage` did not forward. p->is_buffered indicates whether the stage stored it. Reports nothing
+ * if the stage emitted other events in response. */
 void reason_of_stage(const struct pipeline *p, struct stage *stage, uint64_t events_out_before);
-/* Of a merge: one for each branch that has this input. */
+/* Reports one reason for each merge branch that reads `input`. */
 void reason_of_branch(struct pipeline *p, uint32_t stream, const struct program_input *input, const struct event *event);
-/* Of the current input, without any of its values; for everybody, also without on_reason. `is_fault`: a limit was hit, else an output was dropped.
- * Borrowed until the next input. */
+/* Returns the error message for a failed input. The message contains no values from the input and is valid until the
+ * next input. `is_fault` is true if a limit was hit and false if an output was dropped. This function does not require
+ * on_reason. */
 __attribute__((cold)) const char *reason_of_failure(struct pipeline *p, bool is_fault);

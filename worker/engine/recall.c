@@ -1,19 +1,20 @@
-/* Operators that let events pass or not by what came before (docs/vpl.md 5.4), and prev(), which tells the operator behind it what that was. */
+/* Operators that depend on earlier events in a partition: prev(), changed, distinct, limit, debounce and throttle. */
 #include <float.h>
 #include <math.h>
 
 #include "common/base/mem.h"
 #include "worker/engine/held_event.h"
 
-/* ---- prev(): what values were some events ago. The operator behind this one calls it and reads them by OP_GIVEN ---- */
-/* Each value has a ring of one place more than events are asked for, so that the new result takes no place of one that is still read. */
+/* ---- prev() ---- */
+/* The history of one expression. The ring has one extra slot so that storing the current value does not overwrite a
+ * value that is still being read. */
 struct ring {
-    uint32_t first;           /* in the head of a cell */
+    uint32_t first; /* Index of the ring's first slot in the cell head. */
     uint32_t size;
 };
-struct recall {               /* made at load */
-    struct ring *rings;       /* by value */
-    struct value *given;      /* to the operator behind */
+struct recall { /* Context of the implicit operator that is inserted before each operator that calls prev(). */
+    struct ring *rings; /* One ring per expression. */
+    struct value *given; /* The values that the next operator reads with OP_GIVEN. */
 };
 
 static void recall_open(struct stage *stage, struct store_form *form)
@@ -26,7 +27,7 @@ static void recall_open(struct stage *stage, struct store_form *form)
         recall->rings[i] = (struct ring){ .first = form->head.values, .size = program->values[i].events + 1 };
         form->head.values += recall->rings[i].size;
     }
-    form->head.bytes = sizeof(uint64_t);                    /* how many events came */
+    form->head.bytes = sizeof(uint64_t); /* Holds the number of events seen. */
     stage->own = recall;
 }
 static void recall_close(struct stage *stage)
@@ -56,8 +57,10 @@ static bool recall_take(struct pipeline *p, struct stage *stage, const struct ev
 }
 const struct operator_class recall_class = { .open = recall_open, .close = recall_close, .take = recall_take };
 
-/* ---- changed: compares with the event that passed last, not with the last one, so that what drifts slowly gets through ---- */
-struct passed {               /* behind the values of that event */
+/* ---- changed ---- */
+/* Describes the last forwarded event and follows its values in the cell head. `changed` compares with that event rather
+ * than with the previous one, so that slow drift is detected. */
+struct passed {
     int64_t at_ms;
     int64_t is_there;
 };
@@ -67,14 +70,18 @@ static void changed_open(struct stage *stage, struct store_form *form)
     uint32_t count = stage->op->changed->values_count;
     form->head = (struct store_record){ .values = count == 0 ? 1 : count, .bytes = sizeof(struct passed) };
 }
-/* Do they differ by less than `by`? Their decimals count: 20.2 - 20.1 reaches 0.1, although the doubles nearest to them are closer together. Each double
- * is off by at most half of DBL_EPSILON of itself, and so is their difference: what misses `by` by less than that reaches it. Decimals that really
- * differ by less miss it by a unit of their last place, which is far more as long as all three have no more than 14 digits down to that place. */
+/* Returns true if a and b differ by less than the deadband `by`.
+ *
+ * The comparison follows decimal arithmetic. For example, 20.2 - 20.1 counts as 0.1, although the nearest doubles are
+ * slightly closer together. Each double, and their difference, has a relative error of at most DBL_EPSILON / 2, so a
+ * shortfall within that error is ignored. A real shortfall is at least one unit in the last decimal place. That is much
+ * larger than the error if all three numbers have at most 14 digits down to that place. */
 static bool is_nearer(struct value a, struct value b, struct value by)
 {
     struct value difference = value_subtract(a, b);
     if (value_compare(difference, value_int(0)) == VALUE_BELOW) difference = value_subtract(b, a);
-    if (difference.kind == VALUE_INT) return value_compare(difference, by) == VALUE_BELOW;          /* exact */
+    /* Integer differences are exact. */
+    if (difference.kind == VALUE_INT) return value_compare(difference, by) == VALUE_BELOW;
     double x = value_as_double(a), y = value_as_double(b), limit = value_as_double(by);
     double rounding = 2 * DBL_EPSILON * (fabs(x) + fabs(y) + limit);
     return x == y || fabs(x - y) < limit - rounding;
@@ -84,7 +91,7 @@ static bool is_same(struct pipeline *p, const struct program_changed *changed, s
     if (changed->by == PROGRAM_NONE || !value_is_number(a) || !value_is_number(b)) return value_equal(&p->vm.work, a, b);
     return is_nearer(a, b, p->vm.constants[changed->by]);
 }
-/* Each field of `a` is the same in `b`; one that is missing is null. */
+/* Returns true if every field of `a` has the same value in `b`. A missing field counts as null. */
 static bool are_fields_same(struct pipeline *p, const struct program_changed *changed, struct value a, struct value b)
 {
     uint32_t count, other_count;
@@ -133,8 +140,8 @@ static bool changed_check(struct pipeline *p, const struct stage *stage, struct 
 }
 const struct operator_class changed_class = { .open = changed_open, .take = changed_take, .check = changed_check };
 
-/* ---- distinct: a cell for each value that a partition has seen ---- */
-/* All fields in any order. One that is null is as if it were missing. */
+/* ---- distinct, with one cell per partition and value ---- */
+/* Returns the event's non-null fields as a map, so that null and missing fields produce the same key. */
 static struct value present_fields(struct work *work, const struct event *event)
 {
     uint32_t count, there = 0;
@@ -160,7 +167,7 @@ static bool distinct_take(struct pipeline *p, struct stage *stage, const struct 
 }
 const struct operator_class distinct_class = { .take = distinct_take };
 
-/* ---- limit: the number of events that have passed ---- */
+/* ---- limit ---- */
 static void limit_open(struct stage *stage, struct store_form *form)
 {
     (void)stage;
@@ -182,7 +189,7 @@ static bool limit_check(struct pipeline *p, const struct stage *stage, struct ce
 }
 const struct operator_class limit_class = { .open = limit_open, .take = limit_take, .check = limit_check };
 
-/* ---- debounce and throttle: a partition holds its newest event until the time has come ---- */
+/* ---- debounce and throttle, which buffer the latest event per partition ---- */
 static void hold_open(struct stage *stage, struct store_form *form)
 {
     (void)stage;
@@ -215,7 +222,8 @@ static void debounce_due(struct pipeline *p, struct stage *stage, struct cell *c
 }
 const struct operator_class debounce_class = { .open = hold_open, .take = debounce_take, .due = debounce_due, .flush = pass_held, .check = hold_check };
 
-/* ---- throttle: a cell is an interval ---- */
+/* A throttle cell exists only during an interval. An event that finds no cell is forwarded and starts a new
+ * interval. */
 static bool throttle_take(struct pipeline *p, struct stage *stage, const struct event *event)
 {
     struct cell *cell = store_find(&stage->store, p->key);

@@ -1,18 +1,19 @@
-/* Which ways messages come by, which sources of the program each way brings them to, and which streams take events of which type. */
+/* Message routing. Maps a route (connection) and topic to the program's sources, and an event type to the streams that
+ * read it. */
 
 #include "common/base/mem.h"
 #include "common/base/topic.h"
 #include "worker/engine/streams.h"
 
-/* ---- sources, and who takes what comes through them ---- */
-#define SOURCE_ID_BIT UINT64_C(2)        /* is set in each: so it is neither 0 nor 1, nor a narrow_id */
-/* 63 bits. */
+/* ---- Sources and feeds ---- */
+#define SOURCE_ID_BIT UINT64_C(2) /* Set in every source id to distinguish it from 0, 1 and connector-scoped ids. */
+/* Returns a 63-bit hash of the source's connector name, topic filter and share name. */
 static uint64_t source_id(const struct program *program, const struct program_from *from)
 {
     return (text_hash(text_hash(text_hash(BYTES_HASH_SEED, program->connectors[from->connector].name), from->topic), from->share) | SOURCE_ID_BIT) & INT64_MAX;
 }
 
-/* Both are marked and take events whenever one is. */
+/* Returns true if both sources always match and accept the same events. */
 static bool is_same_source(const struct source *a, const struct source *b)
 {
     const struct program_from *x = a->from, *y = b->from;
@@ -93,8 +94,8 @@ static void collect_routes(struct pipeline *p)
     p->routes = mem_zalloc_array(program->types_count + 1, sizeof *p->routes);
     for (uint32_t t = 0; t < program->types_count; t++) {
         const struct program_type *type = &program->types[t];
-        struct route *route = &p->routes[t];
-        *route = (struct route){ .type = type->name, .feeds_count = type->feeds_count };
+        struct type_route *route = &p->routes[t];
+        *route = (struct type_route){ .type = type->name, .feeds_count = type->feeds_count };
         route->feeds = mem_zalloc_array(type->feeds_count + 1, sizeof *route->feeds);
         for (uint32_t i = 0; i < type->feeds_count; i++) route->feeds[i] = feed_of(p, &type->feeds[i]);
         route->index = p->options.on_reason != NULL ? NULL : feed_index_create(&p->vm, p->predicates, type);
@@ -118,7 +119,7 @@ void routes_close(struct pipeline *p)
     free(p->routes);
 }
 
-/* ---- subscriptions ---- */
+/* ---- Subscriptions ---- */
 const struct program_subscription *pipeline_subscriptions(const struct pipeline *p, uint32_t *count)
 {
     *count = p->subscriptions_count;
@@ -168,8 +169,9 @@ void routes_open(struct pipeline *p)
     routes_mark_sources(p, PIPELINE_INJECTED, text_slice(NULL, 0));
 }
 
-/* ---- the sources of a message ---- */
-/* Where another connector has the same topic, that alone does not tell who wants a message: then its name begins with that of its connector. */
+/* ---- Matching a message to sources ---- */
+/* If two connectors subscribe to the same topic, the topic alone does not identify a message's sources. The route id is
+ * then scoped to the connector by a hash of its name in the upper 32 bits. */
 #define CONNECTOR_SHIFT 32
 static uint64_t narrow_id(const struct pipeline *p, const struct source *source)
 {
@@ -188,7 +190,8 @@ const struct source *routes_next_way(const struct pipeline *p, const struct sour
     if (p->matched_route == PIPELINE_INJECTED || (before != NULL && before->route == p->matched_route)) return NULL;
     for (const struct source *source = p->sources, *end = source + p->sources_count; source < end; source++) {
         if (!source->is_matched) continue;
-        if (source->route == p->matched_route) return source;                  /* then no other route has a part in it */
+        /* The arrival route matched, so no other route is involved. */
+        if (source->route == p->matched_route) return source;
         if ((before == NULL || source->route > before->route) && (next == NULL || source->route < next->route)) next = source;
     }
     return next;
@@ -217,7 +220,7 @@ uint32_t routes_route_of_source(const struct pipeline *p, uint64_t id, struct te
     return PIPELINE_UNKNOWN_ROUTE;
 }
 
-/* The first source that the message came through and that numbers its events. */
+/* Returns the sequence number field of the first matched source that has one, or PROGRAM_NONE. */
 static uint32_t sequence_field(const struct pipeline *p)
 {
     for (uint32_t i = 0; i < p->sources_count; i++)
@@ -226,7 +229,8 @@ static uint32_t sequence_field(const struct pipeline *p)
     return PROGRAM_NONE;
 }
 
-/* What a message is that does not say its type: an X for each source X.from that it came through. */
+/* Collects the distinct matched sources and determines the default event type. A message without an explicit type has
+ * type X for each matched source `X.from`. */
 static void find_plain(struct pipeline *p)
 {
     uint32_t type = PROGRAM_NONE;
@@ -244,7 +248,8 @@ static void find_plain(struct pipeline *p)
     p->plain = is_one && type != PROGRAM_NONE ? &p->routes[type] : NULL;
 }
 
-/* Of what an earlier version had asked for. */
+/* Returns true if the source gets its copy of a message queued for the previous program version from a different
+ * route. */
 static bool has_former_copy(const struct source *source, uint32_t route)
 {
     return route != PIPELINE_INJECTED && source->former_routes == 1 && source->former_route != route;
@@ -255,7 +260,8 @@ static bool is_from_elsewhere(const struct pipeline *p, const struct source *sou
     return route < p->origins_count && p->origins[route] != p->origins[source->route];
 }
 
-/* `is_left`: only an earlier version had asked for it by this route. */
+/* Marks the sources that match the message and returns true if there are any. `is_leftover` means that only a previous
+ * program version subscribed to the message on this route. */
 static bool mark_sources_of(struct pipeline *p, uint32_t route, struct text topic, bool is_left)
 {
     bool has_matched = false;
@@ -268,7 +274,8 @@ static bool mark_sources_of(struct pipeline *p, uint32_t route, struct text topi
     return has_matched;
 }
 
-/* Filters that cross have a route each, and so a copy of the message. Streams of a type, whatever the source, take the first. */
+/* Marks the sources that receive an earlier copy of the message. Overlapping filters use separate routes, so each gets
+ * a copy. Streams that read by event type must accept only the first copy. */
 static void mark_earlier(struct pipeline *p, uint32_t route, struct text topic)
 {
     uint32_t broker = PROGRAM_NONE;

@@ -1,4 +1,5 @@
-/* Another number of replicas: whose is a cell? Each new replica reads the states that all of before had behind the same input, and takes its share. */
+/* Repartitions state when the replica count changes. Each new replica reads the snapshots of all previous replicas,
+ * taken after the same input. It keeps its share, which consists of the cells whose partition key it owns. */
 #include <stdlib.h>
 
 #include "common/base/partition.h"
@@ -21,7 +22,7 @@ bool share_is_known(const struct pipeline *p, const struct stage *stage)
     return stage->stream == WORK_NOBODY || program_is_keyed_by(p->program, &p->program->streams[stage->stream], p->options.partition_key);
 }
 
-/* False: the key is none that this operator makes. */
+/* Extracts the value of the partition key from a cell. Returns false if the cell's key is malformed. */
 static bool read_shared_value(struct pipeline *p, const struct stage *stage, const struct cell *cell, struct value *out)
 {
     if (stage->stream == WORK_NOBODY) {
@@ -50,7 +51,8 @@ int share_write(struct pipeline *p, const struct stage *stage, struct pipeline_s
     for (uint32_t i = 0; rc == 0 && i < stage->store.count; i++) {
         struct value value;
         if (!read_shared_value(p, stage, cells[i], &value)) rc = ERR_CORRUPT;
-        else if (share_of_value(value, from.replicas) != from.replica) rc = stage->class->begin != NULL ? 0 : ERR_CONFLICT;      /* all have a timer's cell */
+        /* A timer() cell exists on every replica, so it is not a conflict. */
+        else if (share_of_value(value, from.replicas) != from.replica) rc = stage->class->begin != NULL ? 0 : ERR_CONFLICT;
         else if (share_of_value(value, p->options.replicas) == p->options.replica) cells[ours++] = cells[i];
         if (p->vm.work.bytes_used > WORK_KEPT_BYTES) work_batch_end(&p->vm.work);
     }

@@ -1,11 +1,13 @@
-/* Sorting on the hot path, by merging runs. Not qsort: that asks for memory, and whether equal items keep their order depends on the C library. */
+/* Stable merge sort for the hot path. qsort() is unsuitable because it may allocate memory, and its stability depends
+ * on the C library. */
 #pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
 #include <string.h>
 
-/* `spare` has room for as many items. Inlined by force: then the size and the comparison are known. */
+/* Sorts `count` items of `size` bytes. `scratch` must be as large as `items`. Forced inlining lets the compiler
+ * specialize the code for the size and the comparison function. */
 __attribute__((always_inline)) static inline void sort_stable(void *items, void *spare, size_t count, size_t size,
                                                               bool (*is_before)(const void *a, const void *b))
 {

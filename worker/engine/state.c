@@ -1,12 +1,12 @@
-/* What the operators remember, written as bytes and read back. */
+/* Writes operator state to snapshots, and validates and restores them. */
 
 #include "common/base/mem.h"
 #include "worker/engine/streams.h"
 
-#define STATE_MAGIC UINT64_C(0x3253445552455001)            /* "\1PERUDS2": the form of the bytes */
+#define STATE_MAGIC UINT64_C(0x3253445552455001) /* Identifies the snapshot format ("\1PERUDS2"). */
 
-/* ---- whose state it is ---- */
-/* What is remembered of events, in which order. */
+/* ---- State ids ---- */
+/* Adds the list of captures, in order, to the hash `id`. */
 static uint64_t hash_captures(uint64_t id, const struct program *program, const struct program_capture *captures, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++) {
@@ -17,7 +17,8 @@ static uint64_t hash_captures(uint64_t id, const struct program *program, const 
     return id;
 }
 
-/* ---- joined events, matches and rows of a lookup have what is read of them, by other streams, too: so have events that are kept ---- */
+/* Returns true if the operator stores events. Join, match and lookup results contain only the fields that some stream
+ * reads. The state id of an operator that stores such results therefore depends on that set of fields. */
 static bool keeps_events(const struct program_operator *op)
 {
     switch (op->kind) {
@@ -33,7 +34,8 @@ static bool builds_anew(const struct program_operator *op)
     bool is_built = op->kind == OPERATOR_SELECT || op->kind == OPERATOR_EMIT || op->kind == OPERATOR_PROCESS;
     return (is_built && !op->is_all) || (op->kind == OPERATOR_WINDOW && op->window->has_aggregate);
 }
-/* To all that such events can reach as they are. `entered`: by stream, at which operator + 1. */
+/* Adds `id` to the captures_id of every downstream operator that can store the events unchanged. `entered` holds, per
+ * stream, the lowest operator index visited plus 1. */
 static void add_captures(const struct pipeline *p, uint32_t stream, uint32_t from, uint64_t id, uint32_t *entered)
 {
     const struct program_stream *s = &p->program->streams[stream];
@@ -48,7 +50,7 @@ static void add_captures(const struct pipeline *p, uint32_t stream, uint32_t fro
         add_captures(p, next, enters, id, entered);
     }
 }
-/* What is remembered of the events that come to an operator; 0: it does not take them apart. */
+/* Returns a hash of the fields that a join, match or lookup captures. Returns 0 for other operators. */
 static uint64_t captures_id(const struct program *program, const struct program_operator *op)
 {
     if (op->join != NULL) return hash_captures(BYTES_HASH_SEED, program, op->join->captures, op->join->captures_count);
@@ -71,16 +73,19 @@ static void add_operator(struct pipeline *p, uint32_t stream, uint32_t at)
 
 static uint64_t shares_id_of(const struct pipeline *p, uint32_t replicas)
 {
-    if (p->options.partition_key == NULL || replicas <= 1) return BYTES_HASH_SEED;        /* a single one has all events */
+    /* The events are not partitioned. */
+    if (p->options.partition_key == NULL || replicas <= 1) return BYTES_HASH_SEED;
     return bytes_hash(bytes_hash(BYTES_HASH_SEED, &replicas, sizeof replicas), p->options.partition_key, strlen(p->options.partition_key));
 }
 
 static uint64_t state_id_of(const struct pipeline *p, const struct stage *stage, uint64_t shares_id)
 {
     const struct store_form *form = &stage->store.form;
-    bool is_of_all = stage->stream == WORK_NOBODY;          /* events that wait for their time */
+    bool is_of_all = stage->stream == WORK_NOBODY; /* The reorder buffer belongs to no stream. */
     uint64_t own[] = { is_of_all ? 0 : p->program->streams[stage->stream].fingerprint, stage->captures_id };
-    uint64_t id = bytes_hash(is_of_all ? BYTES_HASH_SEED : shares_id, own, sizeof own);       /* whoever took an event lets it run */
+    /* The id of the reorder buffer ignores partitioning, because the replica that buffered an event must also process
+     * it. */
+    uint64_t id = bytes_hash(is_of_all ? BYTES_HASH_SEED : shares_id, own, sizeof own);
     id = bytes_hash(bytes_hash(id, &stage->index, sizeof stage->index), &form->head, sizeof form->head);
     return bytes_hash(id, &form->row, sizeof form->row);
 }
@@ -94,7 +99,7 @@ void state_open(struct pipeline *p)
     for (uint32_t i = 0; i < p->keepers_count; i++) p->keepers[i]->state_id = state_id_of(p, p->keepers[i], p->shares_id);
 }
 
-/* ---- writing and reading ---- */
+/* ---- Writing snapshots ---- */
 bool pipeline_can_remember(const struct pipeline *p)
 {
     return p->keepers_count > 0;
@@ -107,15 +112,19 @@ bool pipeline_has_state(const struct pipeline *p)
     return false;
 }
 
-struct section {              /* what a stage remembers, as written; its stream's name and the content follow. The first one may have only an id: shares_id */
+/* Header of one stage's state in a snapshot. The stream name and the store contents follow it. The first section may
+ * instead be empty and carry the partitioning id. */
+struct section {
     uint64_t id, bytes;
     uint32_t stream, name_bytes;
 };
 
+/* The section name is part of the snapshot, so changing its text changes the snapshot bytes. */
 static void write_section(const struct pipeline *p, const struct stage *stage, struct bytes_buffer *out)
 {
     struct text name = stage->stream == WORK_NOBODY ? TEXT("events that wait for their time") : p->program->streams[stage->stream].name;
-    if (stage->class->begin != NULL) name = TEXT("");        /* one that begins by itself is not missed */
+    /* Omit the name for timer(), which restarts by itself and is never reported as reset. */
+    if (stage->class->begin != NULL) name = TEXT("");
     struct section section = { .id = stage->state_id, .stream = stage->stream, .name_bytes = (uint32_t)name.length };
     size_t at = out->length;
     bytes_buffer_append(out, &section, sizeof section);
@@ -135,7 +144,7 @@ void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
         if (p->keepers[i]->store.count > 0) write_section(p, p->keepers[i], out);
 }
 
-/* ---- what somebody else wrote: a former worker, a checkpoint ---- */
+/* ---- Validating and restoring snapshots ---- */
 #define DUE_MS_MAX (CLOCK_MS_MAX + 2 * LIMIT_VPL_DURATION_MS_MAX)
 
 bool state_has_values(const struct stage *stage, const struct cell *cell)
@@ -145,8 +154,8 @@ bool state_has_values(const struct stage *stage, const struct cell *cell)
     for (uint32_t i = 0; are_values && i < cell->rows_count; i++) are_values = held_are_values(cell_row(store, cell, i), store->form.row.values);
     return are_values;
 }
-/* A timer begins by the clock that it sees, which may have been set back. Nothing else is due before the clock of the state: it would happen again and
- * again until it has caught up. */
+/* Validates a cell's due time. A time before the snapshot's clock is invalid because the timer would fire repeatedly
+ * until it caught up. timer() is exempt because it starts from the wall clock, which may have been set back. */
 static bool is_time_good(const struct pipeline *p, const struct stage *stage, int64_t due_ms)
 {
     if (due_ms == STORE_NEVER) return true;
@@ -209,13 +218,14 @@ static uint32_t keepers_of(const struct pipeline *p, struct text stream)
     return count;
 }
 
-/* *is_all_new: no operator is left that went by the clock of the state. */
+/* Restores all sections. Sets *is_fully_reset if no remaining operator depends on the snapshot's clock. */
 static int read_sections(struct pipeline *p, struct bytes in, struct text_builder *forgotten, bool *is_all_new)
 {
-    uint32_t unchanged = p->keepers_count - (p->event_time != NULL);           /* as far as is known */
+    /* Stages count as unchanged until a section shows otherwise. */
+    uint32_t unchanged = p->keepers_count - (p->event_time != NULL);
     bool is_other = false;
-    uint32_t last = PROGRAM_NONE - 1;                       /* each stream is named once, if it is still there */
-    uint64_t shares_id = BYTES_HASH_SEED;                   /* of a pipeline without `partition_key` */
+    uint32_t last = PROGRAM_NONE - 1; /* The last stream reported, so that each stream is listed only once. */
+    uint64_t shares_id = BYTES_HASH_SEED; /* The default applies to a pipeline without a partition key. */
     while (in.length > 0) {
         struct section section;
         bool is_known = false;
@@ -230,7 +240,7 @@ static int read_sections(struct pipeline *p, struct bytes in, struct text_builde
         if (rc != 0) return rc;
         is_other |= !is_known;
         if (!is_known && section.stream != last && is_missed(p, section.stream, name)) {
-            const char *why = shares_id == p->shares_id ? "the update changed " : "the update changed how replicas share events out: ";
+            const char *why = shares_id == p->shares_id ? "the update changed " : "the update changed the partitioning of ";
             text_append_format(forgotten, "%s%.*s", forgotten->length == 0 ? why : ", ", TEXT_ARGS(name));
             last = section.stream;
             unchanged -= keepers_of(p, name);
@@ -256,11 +266,12 @@ int pipeline_read_state(struct pipeline *p, struct bytes state, struct text_buil
     uint64_t head[4];
     if (!take_head(&state, head)) return ERR_CORRUPT;
     int64_t now_ms = p->vm.now_ms;
-    p->due_ms = INT64_MIN;               /* the clock looks when it goes on */
+    p->due_ms = INT64_MIN; /* Force the next clock advance to recompute the due time. */
     p->vm.now_ms = (int64_t)head[1];
     bool is_all_new = false;
     int rc = read_sections(p, state, forgotten, &is_all_new);
-    if (rc != 0 || is_all_new) {         /* that clock may be of another kind, or far ahead */
+    /* Discard the snapshot's clock too. It may be far ahead or use another time base (event or arrival time). */
+    if (rc != 0 || is_all_new) {
         pipeline_forget(p);
         p->vm.now_ms = now_ms;
         return rc;
@@ -268,7 +279,7 @@ int pipeline_read_state(struct pipeline *p, struct bytes state, struct text_buil
     p->vm.work.input = head[2];
     uint32_t dropped = p->event_time == NULL ? 0 : event_time_drop_unwanted(p);
     if (dropped > 0)
-        text_append_format(forgotten, "%sthe source of events that wait for their time: %u", forgotten->length == 0 ? "the update changed " : ", ", dropped);
+        text_append_format(forgotten, "%sthe source of buffered events (%u dropped)", forgotten->length == 0 ? "the update changed " : ", ", dropped);
     if (p->event_time != NULL && head[3] != 0) {
         p->event_time->target_ms = (int64_t)head[3];
         p->event_time->is_behind = true;
@@ -276,7 +287,7 @@ int pipeline_read_state(struct pipeline *p, struct bytes state, struct text_buil
     return 0;
 }
 
-/* Whether all of it was taken shows when it is written again. */
+/* To verify that the whole snapshot was restored, this function serializes the state again and compares the bytes. */
 int pipeline_replace_state(struct pipeline *p, struct bytes state)
 {
     OWNED(bytes_buffer) before = { 0 }, after = { 0 };
@@ -293,8 +304,9 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     return rc;
 }
 
-/* ---- another number of replicas ---- */
-/* The stage holds all of the other replica for a moment: so it is checked as any state is. */
+/* ---- Rescaling ---- */
+/* Imports this replica's share of one section. The whole section is first loaded into a temporary store so that it gets
+ * the usual validation. */
 static int take_stage_share(struct pipeline *p, struct stage *stage, struct bytes content, struct pipeline_share from)
 {
     OWNED(bytes_buffer) ours = { 0 };
@@ -310,11 +322,12 @@ static int take_stage_share(struct pipeline *p, struct stage *stage, struct byte
 
 static void name_once(struct text_builder *forgotten, struct text name)
 {
-    static const char why[] = "the update changed how replicas share events out:";
+    static const char why[] = "the update changed the partitioning of";
     struct text named, left = text_builder_view(forgotten);
     for (bool has_more = left.length > 0; has_more;) {
         has_more = text_cut(left, ' ', &named, &left);
-        if (text_equal(text_slice(named.data, named.length - has_more), name)) return;        /* without its comma */
+        /* Compare without the trailing comma. */
+        if (text_equal(text_slice(named.data, named.length - has_more), name)) return;
     }
     text_append_format(forgotten, "%s %.*s", forgotten->length == 0 ? why : ",", TEXT_ARGS(name));
 }
@@ -337,7 +350,8 @@ static int take_shares(struct pipeline *p, struct bytes in, struct pipeline_shar
     return rc;
 }
 
-/* The clock shows the earliest time at which something was remembered: nothing is due before that. */
+/* During the import, the clock stays at the earliest time of the snapshots that contributed state, so no timer is in
+ * the past. */
 int pipeline_take_share(struct pipeline *p, struct bytes state, struct pipeline_share from, struct text_builder *forgotten)
 {
     uint64_t head[4] = { 0 };
@@ -358,7 +372,7 @@ int pipeline_take_share(struct pipeline *p, struct bytes state, struct pipeline_
     return 0;
 }
 
-/* All the way, however many outputs that makes: until then the state is none that could be read back. */
+/* The output limit is lifted here because the state is not a valid snapshot until the clock has fully advanced. */
 void pipeline_join_shares(struct pipeline *p)
 {
     uint32_t outputs_at_once = p->options.outputs_at_once;

@@ -1,3 +1,4 @@
+/* The keyed state store, with its hash table, LRU eviction, row queues, timers and serialization. */
 #include "worker/engine/store.h"
 
 #include "common/base/err.h"
@@ -5,11 +6,11 @@
 
 #define SLOTS_MIN 8u
 #define NOT_QUEUED 0u
-#define TIMERS_OLD_MIN 64u               /* entries of cells that are gone, before they are cleared away */
-#define FETCHED_AHEAD 6u                 /* timers: memory answers in the time that so many take */
-#define CELLS_KEPT 16384u                /* places for so many stay when there is no cell any more */
+#define TIMERS_OLD_MIN 64u /* Number of stale timer entries that are always tolerated before a purge. */
+#define FETCHED_AHEAD 6u /* Processing this many timers takes about as long as one cache miss. */
+#define CELLS_KEPT 16384u /* An empty store keeps its index arrays up to this capacity. */
 
-/* ---- heaps: a binary one for each order ---------------------------------------------------------------------------------- */
+/* ---- Binary min-heap ---- */
 static bool is_before(const struct store_entry *a, const struct store_entry *b)
 {
     return a->first != b->first ? a->first < b->first : a->second < b->second;
@@ -39,7 +40,7 @@ __attribute__((noinline)) static void heap_pop(struct store_heap *heap)
     heap->items = mem_realloc_array(heap->items, heap->capacity, sizeof *heap->items);
 }
 
-/* ---- life ------------------------------------------------------------------------------------------------------------------ */
+/* ---- Creation and destruction ---- */
 static size_t record_bytes(struct store_record record)
 {
     return record.values * sizeof(struct held) + record.bytes;
@@ -67,7 +68,7 @@ static void cell_free(struct store *store, struct cell *cell)
     held_release_all(&store->pool, cell->head, store->form.head.values);
     pool_free(&store->pool, cell, cell_size(store, cell->key_length + cell->key_more));
 }
-/* Of a store without cells. */
+/* Frees the cell index, the timer queue and the LRU heap. The store must have no cells. */
 static void free_places(struct store *store)
 {
     bool is_much = store->cells_capacity > CELLS_KEPT;
@@ -93,7 +94,7 @@ void store_free(struct store *store)
     *store = (struct store){ 0 };
 }
 
-/* ---- the table: linear probing, and no traces of what was removed -------------------------------------------------------- */
+/* ---- Hash table with linear probing and backward-shift deletion ---- */
 __attribute__((always_inline)) static inline uint32_t slot_of(const struct store *store, struct key key, uint32_t hash)
 {
     uint32_t mask = store->slots_count - 1, slot = hash & mask;
@@ -121,7 +122,8 @@ static void table_remove(struct store *store, const struct cell *cell)
     while (store->slots[hole].cell != cell) hole = (hole + 1) & mask;
     for (uint32_t next = (hole + 1) & mask; store->slots[next].cell != NULL; next = (next + 1) & mask) {
         uint32_t home = store->slots[next].hash & mask;
-        if (((next - home) & mask) < ((next - hole) & mask)) continue;        /* it would stand in front of its home */
+        /* An entry must not move to before its home slot. */
+        if (((next - home) & mask) < ((next - hole) & mask)) continue;
         store->slots[hole] = store->slots[next];
         hole = next;
     }
@@ -129,8 +131,9 @@ static void table_remove(struct store *store, const struct cell *cell)
     if (store->slots_count > SLOTS_MIN && store->count < store->slots_count / 8) table_resize(store, store->slots_count / 2);
 }
 
-/* ---- cells ------------------------------------------------------------------------------------------------------------------ */
-/* Each place has one entry, with the turn in which its cell was used, or an earlier one. NULL: for who comes there next. */
+/* ---- Cells ---- */
+/* Adds the LRU entry for a cell index. Entries are updated lazily, so an entry's tick may be older than the cell's last
+ * access. If `cell` is NULL, the entry is a placeholder for the next cell at that index. */
 static void push_age(struct store *store, uint32_t at, const struct cell *cell)
 {
     heap_push(&store->ages, (struct store_entry){ .first = (int64_t)(cell == NULL ? store->turn + 1 : cell->used), .at = at });
@@ -168,12 +171,12 @@ __attribute__((always_inline)) static inline struct cell *find(struct store *sto
     return cell;
 }
 __attribute__((noinline)) static struct cell *find_any(struct store *store, struct key key) { return find(store, key); }
-/* Twice, so that what is compiled for numbers has no loop over bytes and no call. */
+/* find() is inlined separately for numeric keys, whose constant length removes all byte loops and calls. */
 struct cell *store_find(struct store *store, struct key key)
 {
     return key.length == KEY_NUMBER_BYTES ? find(store, (struct key){ .data = key.data, .length = KEY_NUMBER_BYTES }) : find_any(store, key);
 }
-/* Mostly: or another one, or NULL. Without a branch, which no processor could guess. */
+/* Guesses the cell for a hash without unpredictable branches. May return the wrong cell or NULL. */
 static inline const struct cell *likely_cell(const struct store *store, uint32_t hash)
 {
     uint32_t mask = store->slots_count - 1, slot = hash & mask;
@@ -186,7 +189,7 @@ void store_fetch_ahead(const struct store *store, struct key key, uint32_t hashe
     uint32_t hash = (uint32_t)key_hash(key, store->seed), mask = store->slots_count - 1;
     const struct cell *next = likely_cell(store, hashes[1]);
     __builtin_prefetch(&store->slots[hash & mask]);
-    __builtin_prefetch(&store->slots[(hash + 3) & mask]);   /* where probing may end */
+    __builtin_prefetch(&store->slots[(hash + 3) & mask]); /* The probe may extend into the next cache line. */
     store_fetch(likely_cell(store, hashes[0]));
     hashes[1] = hashes[0];
     hashes[0] = hash;
@@ -196,7 +199,7 @@ void store_fetch_ahead(const struct store *store, struct key key, uint32_t hashe
 }
 static struct cell *add(struct store *store, struct key key, uint32_t hash)
 {
-    if (key.length == 0) key.more = 0;                      /* of another event: there is no key */
+    if (key.length == 0) key.more = 0; /* An empty key may carry a stale extra length from an earlier event. */
     size_t size = cell_size(store, key.length + key.more);
     struct cell *cell = pool_alloc(&store->pool, size);
     store->pool.held_bytes += size;
@@ -225,7 +228,7 @@ struct cell *store_make(struct store *store, struct key key)
     struct cell *cell = store_find(store, key);
     return LIKELY(cell != NULL) ? cell : make(store, key);
 }
-/* As if there had never been a cell: so are the bytes that it writes. */
+/* Resets an empty store so that it serializes exactly like a new one. */
 static void begin_anew(struct store *store)
 {
     store->turn = store->ages.count = 0;
@@ -246,8 +249,8 @@ void store_keep_within(struct store *store)
     while (store->count > 0 && store->pool.held_bytes > store->form.bytes_max) evict(store);
 }
 
-/* ---- rows ------------------------------------------------------------------------------------------------------------------- */
-/* Places count from the beginning of the memory. */
+/* ---- Rows ---- */
+/* Moves `count` rows. Positions are relative to the start of the buffer, not to the first row. */
 static void rows_move(const struct store *store, const struct cell_rows *to, uint32_t to_place, const struct cell_rows *from, uint32_t place, uint32_t count)
 {
     size_t step = store->row_step, apart = store->row_bytes - step;
@@ -262,12 +265,14 @@ __attribute__((noinline)) static void rows_resize(struct store *store, struct ce
     rows_move(store, rows, 0, &old, old.first, cell->rows_count);
     pool_free(&store->pool, old.data, old.capacity * store->row_bytes);
 }
-/* The rows have reached the end of their memory. On their way through it they use all of it, so half is free at most: it has to fit into a cache. */
+/* Resizes or compacts the row buffer when the queue reaches its end. The queue moves through the whole buffer over
+ * time, so at most half of it is left free to limit the cache footprint. */
 __attribute__((noinline)) static void rows_make_room(struct store *store, struct cell *cell)
 {
     struct cell_rows *rows = cell_rows(store, cell);
     uint32_t wanted = cell->rows_count + cell->rows_count / 2 + 2;
-    bool is_tight = cell->rows_count + cell->rows_count / 3 + 1 > rows->capacity;        /* else at most three rows are moved for each that comes */
+    /* Compact only if that moves at most three rows per appended row. Otherwise grow. */
+    bool is_tight = cell->rows_count + cell->rows_count / 3 + 1 > rows->capacity;
     if (is_tight || wanted < rows->capacity - rows->capacity / 4) {
         rows_resize(store, cell, wanted);
         return;
@@ -300,7 +305,7 @@ void cell_shift(struct store *store, struct cell *cell, uint32_t count)
 void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_t end, bool (*is_gone)(const void *bytes))
 {
     const struct cell_rows *rows = cell_rows(store, cell);
-    uint32_t oldest = 0;                                    /* go without moving any other */
+    uint32_t oldest = 0; /* Leading rows can be removed without moving the others. */
     while (first == 0 && oldest < end && is_gone(cell_row_bytes(store, cell, oldest))) oldest++;
     uint32_t kept = first += oldest;
     for (uint32_t i = first; i < end; i++) {
@@ -313,9 +318,10 @@ void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_
     cell_shift(store, cell, oldest);
 }
 
-/* ---- time ------------------------------------------------------------------------------------------------------------------- */
-/* An entry is the cell's as long as it has the cell's ticket. It may come too early, then the cell is queued anew: so a window whose end moves
- * with each event costs nothing but a number. */
+/* ---- Timers ---- */
+/* Returns true if the entry is the cell's current timer entry. Such an entry may be earlier than the cell's due time,
+ * and is then requeued when it reaches the front. Postponing a timer, as a session window does on every event,
+ * therefore only updates due_ms. */
 static bool is_current(const struct store *store, const struct store_entry *entry)
 {
     const struct cell *cell = store->cells[entry->at];
@@ -329,7 +335,8 @@ __attribute__((noinline)) static void row_make_room(struct store_timers *t)
     t->end = count;
     bool is_good = count < t->capacity - t->capacity / 6 && (count >= t->capacity / 8 || t->capacity <= TIMERS_OLD_MIN);
     if (is_good) return;
-    t->capacity = count < TIMERS_OLD_MIN / 8 ? TIMERS_OLD_MIN / 4 : count + count / 4 + TIMERS_OLD_MIN / 8;     /* good next time, if there are as many */
+    /* Leave enough slack that the same number of timers causes no further resize. */
+    t->capacity = count < TIMERS_OLD_MIN / 8 ? TIMERS_OLD_MIN / 4 : count + count / 4 + TIMERS_OLD_MIN / 8;
     t->row = mem_realloc_array(t->row, t->capacity, sizeof *t->row);
 }
 static inline void timers_push(struct store_timers *t, struct store_entry entry)
@@ -341,7 +348,7 @@ static inline void timers_push(struct store_timers *t, struct store_entry entry)
     if (UNLIKELY(t->end == t->capacity)) row_make_room(t);
     t->row[t->end++] = entry;
 }
-/* The first of both; NULL: there is none. */
+/* Returns the earliest entry of the FIFO and the heap, or NULL if both are empty. */
 static const struct store_entry *timers_first(const struct store_timers *t)
 {
     const struct store_entry *row = t->first < t->end ? &t->row[t->first] : NULL, *heap = t->heap.count > 0 ? t->heap.items : NULL;
@@ -367,7 +374,7 @@ static void enqueue(struct store *store, struct cell *cell)
 {
     const struct store_timers *t = &store->timers;
     if (UNLIKELY(t->end - t->first + t->heap.count > 2 * store->count + TIMERS_OLD_MIN)) forget_old_timers(store);
-    store->tickets = (uint16_t)(store->tickets + 2);        /* odd: never NOT_QUEUED */
+    store->tickets = (uint16_t)(store->tickets + 2); /* Ids stay odd, so they never equal NOT_QUEUED. */
     cell->ticket = store->tickets;
     timers_push(&store->timers, (struct store_entry){ .first = cell->due_ms, .second = cell->born, .at = cell->at, .ticket = cell->ticket });
 }
@@ -393,7 +400,7 @@ __attribute__((noinline)) static const struct store_entry *search_timer(struct s
     }
     return first;
 }
-/* The first entry that is its cell's and comes at the right time; mostly the first of all. */
+/* Returns the earliest up-to-date timer entry, or NULL. Stale entries before it are dropped or requeued. */
 static inline const struct store_entry *next_timer(struct store *store)
 {
     const struct store_entry *first = timers_first(&store->timers);
@@ -404,8 +411,9 @@ int64_t store_due_ms(struct store *store)
     const struct store_entry *next = next_timer(store);
     return next == NULL ? STORE_NEVER : next->first;
 }
-/* Windows of all devices end together. So what comes behind the next one is fetched from memory meanwhile: first the cell, then the ends of the row that
- * goes, of the one behind it, and of the one that will come. No more: their beginnings were used a moment ago, and each line that is asked for takes time. */
+/* Prefetches the state of upcoming timers, because the windows of all devices tend to close together. The cell is
+ * fetched first. A later call fetches the ends of its two oldest rows and of its next new row. The starts of those rows
+ * were used recently and are skipped, since every prefetch takes time. */
 __attribute__((always_inline)) static inline void fetch_next(const struct store *store)
 {
     const struct store_timers *t = &store->timers;
@@ -430,7 +438,7 @@ struct cell *store_take_due(struct store *store, int64_t now_ms)
     return cell;
 }
 
-/* ---- elsewhere -------------------------------------------------------------------------------------------------------------- */
+/* ---- Serialization ---- */
 static void write_record(struct store_record form, const struct held *values, const void *bytes, struct bytes_buffer *out)
 {
     for (uint32_t i = 0; i < form.values; i++) held_write(&values[i], out);
@@ -441,7 +449,7 @@ static int compare_age(const void *a, const void *b)
     const struct cell *const *x = a, *const *y = b;
     return (*x)->born < (*y)->born ? -1 : 1;
 }
-struct cell_header {          /* as written */
+struct cell_header { /* The serialized form of struct cell. */
     uint64_t born, used;
     int64_t due_ms;
     uint32_t key_length, key_more, rows_count, unused;

@@ -1,18 +1,18 @@
-/* The operators, and the order in which events run (docs/vpl.md 5.3): depth first, everything an event causes is finished before
- * the next one moves. */
+/* Runs events through the operators of each stream and produces outputs. Execution is depth first, so all effects of
+ * one event are complete before the next event starts. */
 #include "worker/engine/streams.h"
 
 #include "common/base/topic.h"
 #include "worker/engine/reason.h"
 
-struct output_context {                                     /* what pipeline_output.event points to */
+struct output_context { /* The target of pipeline_output.event. */
     struct work *work;
     const struct event *event;
 };
 
-/* ---- outputs ---- */
-/* Member by member: compilers zero all of it with an instruction that takes longer than the rest of an output. Payload and what hand_out
- * sets are not set here. */
+/* ---- Outputs ---- */
+/* Initializes an output, except for the payload and the fields that deliver_output() sets. Fields are assigned
+ * individually because zeroing the whole struct takes longer than the rest of the output path. */
 static inline void begin_output(struct pipeline_output *output, enum pipeline_output_kind kind, uint32_t connector)
 {
     output->kind = kind;
@@ -45,7 +45,7 @@ void pipeline_output_fields(const struct pipeline_output *output, struct text_bu
     (void)event_append_fields(context->work, context->event, out);
 }
 
-/* The bytes of an output; false if there can be none. */
+/* Serializes the event. Returns false if it is too large or too deeply nested. */
 static bool write_payload(struct pipeline *p, const struct event *event, struct bytes *payload)
 {
     if (event->kind == EVENT_ORIGINAL) {
@@ -62,7 +62,7 @@ static bool write_payload(struct pipeline *p, const struct event *event, struct 
 static bool write_value(struct pipeline *p, const struct event *event, const struct program_argument *expression,
                         struct bytes *payload)
 {
-    /* Evaluate first: print() inside the expression also uses p->payload. */
+    /* Evaluate before clearing p->payload, because print() in the expression uses the same buffer. */
     struct value v = stage_read(p, event, &expression->code, expression->path);
     struct value_text_limits limits = { .depth = VALUE_DEPTH_MAX, .length = LIMIT_PAYLOAD_BYTES_MAX };
     text_builder_clear(&p->payload);
@@ -72,7 +72,7 @@ static bool write_value(struct pipeline *p, const struct event *event, const str
     return payload->length <= LIMIT_PAYLOAD_BYTES_MAX;
 }
 
-/* Always false. */
+/* Records why an output was dropped. Always returns false. */
 static bool drop(struct pipeline *p, const char *cause, uint32_t path)
 {
     p->dropped++;
@@ -81,12 +81,13 @@ static bool drop(struct pipeline *p, const char *cause, uint32_t path)
     return false;
 }
 
-/* All outputs of an input wait in memory until the sinks have taken them, so there is a bound for them together, too. */
+/* Charges the payload to the output budget, or drops the output and returns false. The total size per input is limited
+ * because outputs stay in memory until the sinks accept them. */
 static bool check_size(struct pipeline *p, bool is_written, const struct bytes *payload)
 {
     if (LIKELY(is_written && work_take_output(&p->vm.work, p->program->streams_count, payload->length))) return true;
     p->counters.outputs_dropped_size++;
-    return drop(p, "its output is too large", PROGRAM_NONE);
+    return drop(p, "output is too large", PROGRAM_NONE);
 }
 
 static void append_topic_text(struct text_builder *out, struct text text)
@@ -106,29 +107,29 @@ static bool append_piece(struct pipeline *p, const struct event *event, const st
         return true;
     }
     struct value v = stage_read(p, event, &piece->code, piece->path);
-    if (v.kind == VALUE_NULL) return drop(p, "a value for the topic of its output is missing or null", piece->path);
-    if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) return drop(p, "a value for the topic of its output is an array or a map", piece->path);
+    if (v.kind == VALUE_NULL) return drop(p, "a value in the output topic is missing or null", piece->path);
+    if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) return drop(p, "a value in the output topic is an array or a map", piece->path);
     text_builder_clear(&p->vm.work.text);
-    if (!value_append_text(&p->vm.work.text, v, UINT16_MAX)) return drop(p, "a value for the topic of its output is too long", piece->path);
+    if (!value_append_text(&p->vm.work.text, v, UINT16_MAX)) return drop(p, "a value in the output topic is too long", piece->path);
     append_topic_text(&p->topic, text_builder_view(&p->vm.work.text));
     return true;
 }
 
 static bool write_topic(struct pipeline *p, const struct event *event, const struct program_sink *sink, struct text *topic)
 {
-    if (sink->pieces_count == 0) {                          /* a kind of connector without topics */
+    if (sink->pieces_count == 0) { /* This connector type has no topics. */
         *topic = text_slice(NULL, 0);
         return true;
     }
     if (sink->pieces_count == 1 && sink->pieces[0].code.count == 0) {
-        *topic = sink->pieces[0].literal;                   /* the front end has checked it */
+        *topic = sink->pieces[0].literal; /* The compiler has already validated a constant topic. */
         return true;
     }
     text_builder_clear(&p->topic);
     for (uint32_t i = 0; i < sink->pieces_count; i++)
         if (!append_piece(p, event, &sink->pieces[i])) return false;
     *topic = text_builder_view(&p->topic);
-    return topic_is_valid(*topic) || drop(p, "the topic of its output is too long, or not valid", PROGRAM_NONE);
+    return topic_is_valid(*topic) || drop(p, "output topic is invalid or too long", PROGRAM_NONE);
 }
 
 __attribute__((noinline)) static void run_to(struct pipeline *p, const struct event *event, const struct program_sink *sink)
@@ -157,7 +158,7 @@ __attribute__((noinline)) static void run_terminal(struct pipeline *p, const str
     hand_out(p, &output, event);
 }
 
-/* ---- log lines ---- */
+/* ---- Log lines ---- */
 static bool may_write_line(struct pipeline *p)
 {
     uint64_t second = (uint64_t)p->vm.now_ms / 1000;
@@ -209,7 +210,8 @@ void stream_print_values(void *pipeline, const struct value *args, uint32_t args
 
 __attribute__((noinline)) static void run_print(struct pipeline *p, const struct event *event, const struct program_operator *op)
 {
-    struct value words[LIMIT_VPL_ITEMS_MAX];                /* evaluated first: print() inside an argument uses the same buffer */
+    /* Evaluate all arguments before building the line, because a nested print() uses the same buffer. */
+    struct value words[LIMIT_VPL_ITEMS_MAX];
     INVARIANT(op->items_count <= LIMIT_VPL_ITEMS_MAX);
     for (uint32_t i = 0; i < op->items_count; i++) words[i] = stage_read(p, event, &op->items[i].code, op->items[i].path);
     if (!may_write_line(p)) return;
@@ -236,7 +238,7 @@ __attribute__((noinline)) static void run_log(struct pipeline *p, const struct e
     hand_out_line(p, levels[log->level]);
 }
 
-/* ---- operators that keep, drop or build events ---- */
+/* ---- Conditions ---- */
 static bool is_condition_true(struct pipeline *p, const struct event *event, const struct program_code *code, uint32_t predicate)
 {
     p->vm.event = event;
@@ -253,8 +255,8 @@ __attribute__((noinline)) bool stream_input_takes(struct pipeline *p, uint32_t s
     return is_taken;
 }
 
-/* ---- .process: one event becomes any number ---- */
-struct emission {                                           /* waits in the arena until the function is done */
+/* ---- The .process operator ---- */
+struct emission { /* An emitted event, queued in the arena until the function returns. */
     struct event event;
     struct emission *next;
 };
@@ -264,7 +266,7 @@ void stream_emit(void *pipeline, uint32_t emit, const struct value *values)
     struct pipeline *p = pipeline;
     struct emission *made = p->emitted == LIMIT_PROCESS_EVENTS_MAX ? NULL : work_alloc_structure(&p->vm.work, sizeof *made);
     if (made == NULL || !build_run_values(p->emits[emit], &p->vm, values, &made->event)) {
-        work_fault(&p->vm.work, "`.process` emits too many events, or too large ones");
+        work_fault(&p->vm.work, "`.process` exceeded the limit on the number or size of emitted events");
         return;
     }
     made->next = NULL;
@@ -273,7 +275,8 @@ void stream_emit(void *pipeline, uint32_t emit, const struct value *values)
     p->emitted++;
 }
 
-/* What the events cause one after the other is garbage for the next one, but they themselves are not. */
+/* Calls the function and runs each emitted event through the rest of the stream. Raising the arena floor protects the
+ * queued events, while temporary data can still be freed between them. */
 __attribute__((noinline)) static void run_process(struct pipeline *p, uint32_t stream, uint32_t at, const struct event *event)
 {
     struct work *work = &p->vm.work;
@@ -295,7 +298,7 @@ __attribute__((noinline)) static void run_process(struct pipeline *p, uint32_t s
     work->floor = floor;
 }
 
-/* ---- running a chain ---- */
+/* ---- Passing events between streams ---- */
 void stream_change(struct pipeline *p, uint32_t stream)
 {
     struct work *work = &p->vm.work;
@@ -321,7 +324,7 @@ __attribute__((noinline)) static void pass_on(struct pipeline *p, const struct p
     work->floor = floor;
 }
 
-/* ---- operators that remember ---- */
+/* ---- Stateful operators ---- */
 void stage_pass(struct pipeline *p, struct stage *stage, struct key key, const struct event *event)
 {
     struct work *work = &p->vm.work;
@@ -331,14 +334,16 @@ void stage_pass(struct pipeline *p, struct stage *stage, struct key key, const s
     uint32_t input = p->input;
     p->key = key;
     work_release_kept(work);
-    p->input = 0;                                           /* it may have come long ago, but not by that of a table: those are the last */
+    /* The event's original input is unknown here. Input 0 is safe because it never carries lookup rows. */
+    p->input = 0;
     stream_run(p, stage->stream, stage->index + 1, event);
     stream_begin(p, stage->stream);
     p->input = input;
     work->floor = floor;
 }
 
-/* What is due at the stage fires before an event reaches it: that stays what it is, and lends nothing to the timers. */
+/* Fires the stage's due timers before an event enters it. The event's key, input and topic are restored afterwards. The
+ * timers do not see its topic. */
 __attribute__((noinline)) static void settle_before(struct pipeline *p, struct stage *stage)
 {
     struct key key = p->key;
@@ -361,7 +366,7 @@ __attribute__((always_inline)) static inline bool stage_take(struct pipeline *p,
 {
     if (UNLIKELY(store_may_be_due(&stage->store, p->vm.now_ms))) settle_before(p, stage);
     bool is_row = UNLIKELY(stage->op->kind == OPERATOR_LOOKUP) && program_brings_rows(&p->program->streams[stage->stream], p->input);
-    count(&stage->events_in, !is_row);                      /* of its table: they never go on */
+    count(&stage->events_in, !is_row); /* Lookup rows are never forwarded, so they are not counted. */
     uint64_t events_out = stage->events_out;
     bool was_kept = p->is_kept;
     p->is_kept = false;
@@ -383,7 +388,7 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
 {
     const struct program_stream *stream = &p->program->streams[index];
     struct stage *stages = p->stages[index];
-    struct event built[2];                                  /* in turns: one is made of the other */
+    struct event built[2]; /* Used alternately, because each built event is derived from the previous one. */
     for (uint32_t i = first; i < stream->operators_count; i++) {
         const struct program_operator *op = &stream->operators[i];
         switch (op->kind) {
@@ -411,17 +416,18 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
             if (!stage_take(p, &stages[i], event)) return;
             break;
         case OPERATOR_MATCH:
-            if (first > 0) break;                           /* it has left one of the alternatives */
+            if (first > 0) break; /* The event is the result of an earlier alternative, so skip the remaining ones. */
             (void)stage_take(p, &stages[i], event);
             if (i + 1 == stream->operators_count || stream->operators[i + 1].kind != OPERATOR_MATCH) return;
             break;
-        case OPERATOR_TIMER: case OPERATOR_COUNT: UNREACHABLE();             /* events begin behind a timer */
+        /* Timer events start at the operator after timer(). */
+        case OPERATOR_TIMER: case OPERATOR_COUNT: UNREACHABLE();
         }
     }
     run_end(p, stream, event);
 }
 
-/* Often there is no operator left, or only `.to`: a stream names a source, or ends with a window, or is a filter. */
+/* Avoids calling run_operators() in the common cases where no operator or only `.to` remains. */
 void stream_run(struct pipeline *p, uint32_t index, uint32_t first, const struct event *event)
 {
     const struct program_stream *stream = &p->program->streams[index];

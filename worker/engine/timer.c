@@ -1,5 +1,5 @@
-/* timer(d) (docs/vpl.md 7.1): the clock itself brings the events of a stream, one at each full multiple of `d` since 1970. Its only cell keeps when the
- * next one is due. */
+/* The timer(d) source, which emits an event at every multiple of `d` since the Unix epoch. Its state is a single cell
+ * that holds the next due time. */
 #include "worker/engine/streams.h"
 
 static int64_t multiple_after(int64_t length_ms, int64_t ms)
@@ -7,7 +7,7 @@ static int64_t multiple_after(int64_t length_ms, int64_t ms)
     int64_t before = ms - ms % length_ms;
     return before > STORE_NEVER - length_ms ? STORE_NEVER : before + length_ms;
 }
-/* Replicas share events out; those that have no key are the first one's. */
+/* Only replica 0 starts the timer, because events without a partition key belong to that replica. */
 static void timer_begin(struct pipeline *p, struct stage *stage, int64_t now_ms)
 {
     struct cell *cell = store_make(&stage->store, (struct key){ 0 });

@@ -1,3 +1,4 @@
+/* The top() aggregate, computed either incrementally or from buffered values. */
 #include "worker/engine/top.h"
 
 #include "worker/engine/sort.h"
@@ -8,20 +9,21 @@ static enum value_order compare_ranks(struct value a, struct value b)
     return x > y ? VALUE_ABOVE : x < y ? VALUE_BELOW : value_compare(a, b);
 }
 
-/* ---- the best so far ---- */
+/* ---- Incremental computation ---- */
 static struct value rank_at(const struct top *top, uint32_t at, struct work *work) { return held_get(held_list_item(&top->ranks, at), work); }
 
-/* Of two events of equal rank the earlier one is before the other. */
+/* Returns true if `rank` sorts after `other`. On a tie, the earlier event sorts first. */
 static bool is_behind(struct value rank, bool is_earlier, struct value other)
 {
     enum value_order order = compare_ranks(rank, other);
     return order == VALUE_BELOW || (order == VALUE_SAME && !is_earlier);
 }
-/* The place of an event that came before (is_earlier) or after all that are there. */
+/* Returns the insertion index for an event that is older (`is_earlier`) or newer than all listed events. */
 static uint32_t find_place(const struct top *top, struct work *work, struct value rank, bool is_earlier)
 {
     uint32_t from = 0, to = held_list_count(&top->ranks);
-    if (to > 0 && is_behind(rank, is_earlier, rank_at(top, to - 1, work))) return to;          /* mostly */
+    /* Most events rank below the whole list. */
+    if (to > 0 && is_behind(rank, is_earlier, rank_at(top, to - 1, work))) return to;
     while (from < to) {
         uint32_t middle = (from + to) / 2;
         if (is_behind(rank, is_earlier, rank_at(top, middle, work))) from = middle + 1;
@@ -43,7 +45,8 @@ static void add_from(struct pool *pool, struct top *top, uint32_t n, struct work
     held_copy(pool, held_list_insert(pool, &top->ranks, at, n), held_list_item(&from->ranks, index));
     if (held_list_count(&from->shown) > 0) held_copy(pool, held_list_insert(pool, &top->shown, at, n), held_list_item(&from->shown, index));
 }
-/* The shorter list goes into the longer one. Mostly none of it is among the best: so the panes of a sliding window share a few lists. */
+/* Inserts the shorter list into the longer one. This usually leaves the longer list unchanged, so the panes of a
+ * sliding window can share a few lists. */
 void top_merge(struct pool *pool, struct top *top, uint32_t n, struct work *work, const struct top *later)
 {
     uint32_t count = held_list_count(&top->ranks), later_count = held_list_count(&later->ranks);
@@ -78,7 +81,7 @@ struct value top_result(const struct top *top, struct work *work)
     return value_slice(work, shown, NULL, &end);
 }
 
-/* ---- of all values ---- */
+/* ---- Computation from buffered values ---- */
 struct ranked {
     struct value rank, shown;
 };

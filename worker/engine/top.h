@@ -1,23 +1,24 @@
-/* The aggregate top(n, rank, shown): what is shown of the n events with the greatest ranks, greatest first, the earlier one on a tie. Where
- * kinds are mixed, only those of the first kind count: see value_rank. */
+/* The aggregate top(n, rank, output), which returns the output values of the n highest-ranked events in descending
+ * order. The earlier event wins a tie. If the ranks have mixed types, only those with the highest value_rank() count.
+ * Use these functions only on the pipeline's thread. */
 #pragma once
 
 #include "worker/engine/held.h"
 
-/* For a greater n all values are kept, and sorted for each result: the panes of a sliding window may have a list each, and so many long lists would need
- * far more memory than the values. */
+/* The largest n that is maintained incrementally. For a larger n, the window buffers all values and sorts them for each
+ * result. One long list per pane would need far more memory than the values do. */
 #define TOP_LISTED_MAX 100u
 
-struct top {                  /* the best events so far; zeroed: none */
-    struct held ranks;        /* a list, greatest first */
-    struct held shown;        /* the same events; empty if the ranks are what is shown */
+struct top { /* The highest-ranked events so far. A zeroed struct is empty. */
+    struct held ranks; /* List of ranks in descending order. */
+    struct held shown; /* The output value for each rank. Empty if the ranks themselves are the output. */
 };
-/* One more event. shown: NULL if the rank is. */
+/* Adds an event. `output` is NULL if the rank itself is the output. */
 void top_add(struct pool *pool, struct top *top, uint32_t n, struct work *work, struct value rank, const struct value *shown);
-/* `later` came after what is in `top`. */
+/* Merges `later` into `top`. The events in `later` must be newer than those in `top`. */
 void top_merge(struct pool *pool, struct top *top, uint32_t n, struct work *work, const struct top *later);
-/* Read from bytes that somebody else wrote: can it be the best n? */
+/* Returns true if lists that were read from a snapshot are well formed and have at most n entries. */
 bool top_is_good(const struct top *top, uint32_t n, bool has_shown);
 struct value top_result(const struct top *top, struct work *work);
-/* The same of all events at once. Their values lie `stride` apart. */
+/* Computes top() from the buffered values of `count` events. Consecutive events are `stride` values apart. */
 struct value top_of_values(struct work *work, const struct value *ranks, const struct value *shown, uint32_t stride, uint64_t count, uint32_t n);

@@ -1,15 +1,15 @@
-/* What happens without an input: the clock goes on, and the pipeline ends. */
+/* Advances the program clock, fires timers and flushes the pipeline at the end of the input. */
 #include "worker/engine/streams.h"
 
 #include <stdlib.h>
 
-#define REVIEW_MS 60000                  /* memory that was kept for partitions to come is given back if they did not for so long */
+#define REVIEW_MS 60000 /* Cached pool memory is released after it has been unused for this long. */
 
-/* ---- the clock ---- */
-/* What begins with the clock is due before everything else. */
+/* ---- Advancing the clock ---- */
+/* Returns true for a timer() source that has not started yet. Starting it takes priority over all timers. */
 static bool has_to_begin(const struct stage *stage) { return UNLIKELY(stage->class->begin != NULL) && stage->store.count == 0; }
 
-/* Of all that is due first the one in the first stream and operator. */
+/* Returns the stage with the earliest timer, or NULL. Ties are resolved in program order. */
 static struct stage *next_due(const struct pipeline *p, int64_t *due_ms)
 {
     struct stage *next = NULL;
@@ -23,7 +23,8 @@ static struct stage *next_due(const struct pipeline *p, int64_t *due_ms)
     return next;
 }
 
-/* There is no input, hence no topic: that of the last input is not in the state, so who goes on from there would not know it. */
+/* Timers see an empty topic. The last input's topic is not part of the snapshot, so using it would change results after
+ * a restore. */
 const struct text_builder turn_no_topic = { 0 };
 static void begin_turn(struct pipeline *p, const struct stage *stage)
 {
@@ -53,7 +54,7 @@ int64_t pipeline_due_ms(const struct pipeline *p)
     return due_ms;
 }
 
-/* False: it has stopped on its way. */
+/* Fires all timers up to `to_ms`. Returns false if it paused at the output limit. */
 __attribute__((noinline)) static bool run_due(struct pipeline *p, int64_t to_ms)
 {
     struct stage *stage;
@@ -94,7 +95,7 @@ void pipeline_advance(struct pipeline *p, uint64_t now_ms)
     else if (pipeline_is_behind(p)) clock_advance(p, p->event_time->target_ms);
 }
 
-/* With the last event: else the clock would never stop. */
+/* Stops the timer() sources after the last event. They would otherwise fire forever. */
 static void end_timers(struct pipeline *p)
 {
     for (uint32_t i = 0; i < p->keepers_count; i++) {
@@ -112,8 +113,9 @@ bool pipeline_run_on(struct pipeline *p)
     return true;
 }
 
-/* ---- the end ---- */
-/* What leaves one stage may reach another that was done already. */
+/* ---- End of input ---- */
+/* Flushes the first `count` stateful stages. A flushed event can reach an earlier stage, so the earlier stages are
+ * flushed again after each cell. */
 static void flush_stages(struct pipeline *p, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++) {

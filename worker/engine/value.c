@@ -1,4 +1,5 @@
-/* Comparison, equality and access. An int and a float are compared as the real numbers they are, never by converting the int. */
+/* Comparison, hashing and indexing of values. An int and a float are compared exactly, without converting the int to a
+ * float. */
 #include "worker/engine/value.h"
 
 #include <math.h>
@@ -10,7 +11,7 @@ const char *value_kind_name(enum value_kind kind)
     return names[kind];
 }
 
-/* ---- order ---- */
+/* ---- Ordering ---- */
 #define TWO_63 9223372036854775808.0
 
 static enum value_order order_of_ints(int64_t a, int64_t b)
@@ -59,7 +60,7 @@ enum value_order value_compare_charged(struct work *work, struct value a, struct
     return value_compare(a, b);
 }
 
-/* ---- equality ---- */
+/* ---- Equality and hashing ---- */
 static const struct value *find_member(struct work *work, const struct value_member *members, uint32_t count, struct text key)
 {
     if (!work_charge(work, count / 16 + count * (key.length / WORK_BYTES_PER_STEP))) return NULL;
@@ -118,7 +119,7 @@ static uint64_t hash_map(struct work *work, uint64_t seed, struct value v)
 {
     uint32_t count;
     const struct value_member *members = value_members(work, v, &count);
-    uint64_t sum = seed + count;                            /* members come in any order */
+    uint64_t sum = seed + count; /* Addition makes the hash independent of the field order. */
     for (uint32_t i = 0; i < count && work_charge(work, 1); i++)
         sum += bytes_hash(value_hash(work, members[i].value), members[i].key.data, members[i].key.length);
     return sum;
@@ -175,7 +176,7 @@ bool value_in(struct work *work, struct value element, struct value container)
     return false;
 }
 
-/* ---- access ---- */
+/* ---- Indexing and slicing ---- */
 struct value value_member(struct work *work, struct value container, struct text name)
 {
     if (container.kind != VALUE_MAP) return value_null();
@@ -193,7 +194,8 @@ size_t text_count_points(struct text source)
     return points;
 }
 
-static size_t point_offset(struct text source, size_t point)   /* byte offset of the point-th code point, or the length */
+/* Returns the byte offset of the code point with index `point`, or the length if there is no such code point. */
+static size_t point_offset(struct text source, size_t point)
 {
     size_t at = 0;
     for (; at < source.length; at++) {
@@ -211,7 +213,8 @@ static struct value slice_of_text(struct text source, size_t from, size_t to)
     return length > LIMIT_EXPRESSION_BYTES_MAX ? value_null() : value_string(text_slice(rest.data, length));
 }
 
-/* Length of an array or string (in code points); false for anything else or a spent budget. */
+/* Gets the length of an array, or of a string in code points. Returns false for other types or if the budget is
+ * exhausted. */
 static bool measure(struct work *work, struct value container, int64_t *length)
 {
     uint32_t count = 0;

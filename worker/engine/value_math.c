@@ -1,4 +1,4 @@
-/* Arithmetic of VPL: exact on integers, and where the exact result leaves int64 the double nearest to it. */
+/* VPL arithmetic. Integer operations are exact. A result that overflows int64_t becomes the nearest double. */
 #include <math.h>
 
 #include "worker/engine/natural.h"
@@ -102,8 +102,8 @@ struct value value_remainder(struct value a, struct value b)
     return value_float(fmod(value_as_double(a), value_as_double(b)));
 }
 
-/* ---- powers: beyond int64 the exact product is kept, so that the nearest double is really the nearest ---- */
-#define POWER_LIMBS_MAX 16u                                 /* 1,024 bits: every finite double is below */
+/* Integer powers are computed in multiple precision so that a result beyond int64_t is rounded only once. */
+#define POWER_LIMBS_MAX 16u /* Every finite double is less than 2^1024. */
 
 static struct value power_of_ints(int64_t base, int64_t exponent)
 {
@@ -135,7 +135,7 @@ struct value value_negate(struct value a)
     return a.kind == VALUE_DURATION && a.integer != INT64_MIN ? value_duration(-a.integer) : value_null();
 }
 
-/* ---- bits ---- */
+/* ---- Bitwise operations ---- */
 struct value value_bit_and(struct value a, struct value b)
 {
     return are_ints(a, b) ? value_int(a.integer & b.integer) : value_null();

@@ -1,9 +1,9 @@
-/* Values made of JSON text, and arrays and maps made of values. What stands in an input is parsed one level at a time, once,
- * when a program first looks into it; until then, and when it is written out, it is its own text. */
+/* Creates arrays, maps and values from JSON. Containers in an input are parsed lazily, one level at a time, and the
+ * result is cached. They are serialized from their original text. */
 #include "common/json/number.h"
 #include "worker/engine/value.h"
 
-/* ---- arrays and maps of values ---- */
+/* ---- Arrays and maps ---- */
 static uint8_t deeper(uint8_t depth, struct value v)
 {
     bool is_container = v.kind == VALUE_ARRAY || v.kind == VALUE_MAP;
@@ -28,7 +28,7 @@ struct value value_map(const struct value_member *members, size_t count)
     return (struct value){ .kind = VALUE_MAP, .depth = depth, .count = (uint32_t)count, .members = members };
 }
 
-/* ---- scalars ---- */
+/* ---- Scalars ---- */
 static struct text unescaped(struct work *work, const struct scan_value *string)
 {
     if (string->kind == SCAN_STRING) return string->text;
@@ -61,7 +61,7 @@ struct value value_of_scan(struct work *work, const struct scan_value *source)
     UNREACHABLE();
 }
 
-/* ---- looking into text ---- */
+/* ---- Lazy parsing ---- */
 static uint32_t count_elements(struct text container)
 {
     uint32_t count = 0;
@@ -105,9 +105,9 @@ const struct value *value_items(struct work *work, struct value array, uint32_t 
     return source->parsed;
 }
 
-/* Distinct keys while members are collected: a linear search for few, a table of indexes for many. */
+/* Detects duplicate keys while an object is parsed. Small objects use a linear search and large ones a hash table. */
 struct key_index {
-    uint32_t *slots;          /* index + 1; NULL: search */
+    uint32_t *slots; /* Each slot holds a field index plus 1. NULL selects the linear search. */
     uint32_t mask;
 };
 #define KEYS_SEARCHED_MAX 12u
@@ -124,7 +124,8 @@ static bool key_index_init(struct key_index *index, struct work *work, uint32_t 
     return index->slots != NULL;
 }
 
-/* Every probe is charged: names that all hash alike must not hold the thread. The budget spent: any place will do. */
+/* Returns the index of `key`, or `count` if the key is new. Each probe costs a step so that colliding keys cannot block
+ * the thread. The index is arbitrary once the budget is exhausted. */
 static uint32_t key_index_add(struct key_index *index, struct work *work, const struct value_member *members, uint32_t count, struct text key)
 {
     if (index->slots == NULL) {
@@ -175,7 +176,7 @@ const struct value_member *value_members(struct work *work, struct value map, ui
     return source->parsed;
 }
 
-/* ---- parse(): made by an expression, so nothing of it stays text ---- */
+/* Parses a value recursively for parse(), whose result must obey the same limits as any other expression result. */
 static struct value made_anew(struct work *work, struct value v)
 {
     uint32_t count;

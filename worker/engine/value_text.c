@@ -1,8 +1,9 @@
-/* Values as JSON text and as text (docs/vpl.md 6.4, 3.7). */
+/* Converts values to JSON and to plain text. */
 #include "common/json/number.h"
 #include "worker/engine/value.h"
 
-static uint32_t nesting_of(struct text json)                /* of compact or any validated JSON text */
+/* Returns the maximum nesting depth of valid JSON text. */
+static uint32_t nesting_of(struct text json)
 {
     uint32_t depth = 0, deepest = 0;
     bool is_string = false;
@@ -20,7 +21,7 @@ static bool append_source(struct text_builder *out, struct text source, struct v
 {
     if (source.length / 2 > limits.depth && nesting_of(source) > limits.depth) return false;
     size_t start = out->length;
-    text_append(out, source);                               /* room for all of it; compacted in place */
+    text_append(out, source); /* Reserves enough space. The compact form overwrites this copy. */
     out->length = start + scan_compact(source, out->data + start);
     out->data[out->length] = '\0';
     return true;

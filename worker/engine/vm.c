@@ -1,10 +1,11 @@
+/* The VPL bytecode interpreter. */
 #include "worker/engine/vm.h"
 
 #include "common/base/mem.h"
 
-#define STACK_VALUES_MAX 65536u                             /* 1 MiB; deeper calls are as if over the call depth */
+#define STACK_VALUES_MAX 65536u /* 1 MiB. A call that needs more stack fails as if it exceeded the call depth limit. */
 
-/* ---- life ---- */
+/* ---- Creation and destruction ---- */
 static struct value constant_value(struct vm *vm, uint32_t index)
 {
     const struct constant *constant = &vm->program->constants[index];
@@ -25,7 +26,7 @@ static struct value constant_value(struct vm *vm, uint32_t index)
 
 static uint32_t calls_needed(const struct program *program)
 {
-    uint64_t frame_max = 0;                                 /* nothing but functions has locals */
+    uint64_t frame_max = 0; /* Only functions have local variables. */
     for (uint32_t i = 0; i < program->functions_count; i++) {
         const struct program_function *function = &program->functions[i];
         uint64_t frame = (uint64_t)function->locals_count + function->code.stack_max + 1;
@@ -85,10 +86,10 @@ struct value vm_keep(struct vm *vm, struct value v)
     return v;
 }
 
-/* ---- pieces of the machine ---- */
+/* ---- Instruction helpers ---- */
 struct frame {
     struct value *locals;
-    struct value *top;        /* the next free place of the operand stack */
+    struct value *top; /* The next free slot of the operand stack. */
 };
 
 static struct value vm_run(struct vm *vm, const struct program_code *code, struct value *base, uint32_t locals_count);
@@ -99,11 +100,12 @@ static struct value fault(struct vm *vm, const char *cause)
     return value_null();
 }
 
-/* Arguments lie at the top of the caller's stack and become the first locals of the new frame. */
+/* Calls a user-defined function. The arguments are copied from the caller's stack to the first locals of the new
+ * frame. */
 static struct value call(struct vm *vm, const struct program_function *function, const struct value *args)
 {
     uint32_t frame = function->locals_count + function->code.stack_max;
-    if (vm->call_depth == LIMIT_CALL_DEPTH_MAX || vm->stack_end - vm->stack_used < frame) return fault(vm, "calls are nested too deep");
+    if (vm->call_depth == LIMIT_CALL_DEPTH_MAX || vm->stack_end - vm->stack_used < frame) return fault(vm, "function calls are nested too deeply");
     struct value *base = vm->stack + vm->stack_used;
     for (uint32_t i = 0; i < function->locals_count; i++) base[i] = i < function->params_count ? args[i] : value_null();
     vm->call_depth++;
@@ -114,7 +116,8 @@ static struct value call(struct vm *vm, const struct program_function *function,
     return result;
 }
 
-/* A loop's slots: what it runs over (an int: the first of a range), turns done, turns in all. */
+/* Initializes the three slots of a `for` loop. They hold the container or the start of the range, the number of
+ * completed iterations, and the total number of iterations. */
 static void loop_start(struct value *slots, struct value over, int128 count)
 {
     slots[0] = over;
@@ -157,7 +160,7 @@ static bool loop_next(struct vm *vm, struct value *slots, struct value *element)
     uint32_t count;
     if (at >= slots[2].integer) return false;
     if (at == LIMIT_LOOP_TURNS_MAX) {
-        (void)fault(vm, "a `for` has too many turns");
+        (void)fault(vm, "`for` loop exceeded the iteration limit");
         return false;
     }
     slots[1].integer++;
@@ -170,7 +173,7 @@ static bool loop_next(struct vm *vm, struct value *slots, struct value *element)
 static bool while_turn(struct vm *vm, struct value *slots)
 {
     if (slots[0].integer++ < (int64_t)LIMIT_LOOP_TURNS_MAX) return true;
-    (void)fault(vm, "a `while` has too many turns");
+    (void)fault(vm, "`while` loop exceeded the iteration limit");
     return false;
 }
 
@@ -228,7 +231,7 @@ static struct value slice(struct vm *vm, const struct value *args, uint32_t boun
     return value_slice(&vm->work, args[0], from, to);
 }
 
-/* ---- the dispatch loop: the one function that may be long ---- */
+/* ---- Dispatch loop (exempt from the function length limit) ---- */
 #define UNARY(expression) (top[-1] = (expression))
 #define BINARY(expression) \
     do { \
@@ -358,7 +361,7 @@ struct value vm_evaluate(struct vm *vm, const struct program_code *code)
 {
     vm->stack_used = code->stack_max + 1;
     vm->stack_end = vm->stack_used + vm->calls_size;
-    if (vm->stack_end > vm->stack_size) {                   /* an expression of its own is as deep as its text, no frame moves */
+    if (vm->stack_end > vm->stack_size) { /* No frame is active here, so the stack can safely be reallocated. */
         free(vm->stack);
         vm->stack_size = vm->stack_end;
         vm->stack = mem_alloc(vm->stack_size * sizeof *vm->stack);

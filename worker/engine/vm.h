@@ -1,5 +1,7 @@
-/* The stack machine that runs the code of a program (common/vpl/opcodes.def). It never fails: what has no meaning is null, and
- * what exceeds a limit is null, ends the loop, and is counted in work.faults. */
+/* The stack machine that executes VPL bytecode (see common/vpl/opcodes.def).
+ *
+ * Evaluation never fails. An undefined operation yields null. Exceeding a limit yields null or ends the loop, and is
+ * counted in work.faults. Results may borrow from the work arena and the current event. A VM is not thread-safe. */
 #pragma once
 
 #include <stdint.h>
@@ -10,38 +12,41 @@
 #include "worker/engine/work.h"
 
 struct vm {
-    const struct program *program;            /* borrowed */
+    const struct program *program; /* Borrowed from the caller. */
     struct work work;
-    struct value *constants;  /* of the program, in `kept` */
+    struct value *constants; /* The program's constants. Array elements are allocated in `persistent`. */
     struct value *globals;
-    struct arena kept;        /* lives as long as the machine */
+    struct arena kept; /* Holds data that lives until vm_free(). */
     struct value *stack;
     uint32_t stack_size;
-    uint32_t calls_size;      /* of it, for functions: as deep as they may call */
+    uint32_t calls_size; /* Stack slots reserved for function calls at the maximum call depth. */
     uint32_t stack_used;
-    uint32_t stack_end;       /* of what the current expression may use: no more than if it were the first one */
+    /* Stack limit of the current expression. It does not depend on how far earlier expressions grew the stack. */
+    uint32_t stack_end;
     uint32_t call_depth;
-    const struct event *event;                /* the current one; NULL while globals are evaluated */
-    const struct value *given;                /* by the operator that evaluates; for OP_GIVEN */
-    const struct text_builder *topic;         /* of the current input, borrowed; empty: it has none */
-    int64_t now_ms;           /* the program clock */
+    const struct event *event; /* The current event. NULL while globals are evaluated. */
+    const struct value *given; /* Values supplied by the current operator and read by OP_GIVEN. */
+    const struct text_builder *topic; /* Borrowed topic of the current input. Empty if there is none. */
+    int64_t now_ms; /* The program clock. */
     void (*on_print)(void *self, const struct value *args, uint32_t args_count);
-    void (*on_emit)(void *self, uint32_t emit, const struct value *values);      /* program.emits[emit] with its items' values */
+    /* Called for the statement program.emits[emit] with the values of its fields. */
+    void (*on_emit)(void *self, uint32_t emit, const struct value *values);
     void *self;
 };
 
-/* Borrows `program` until vm_free. Globals are null until set. */
+/* Initializes the VM with all globals set to null. Borrows `program` until vm_free(). */
 void vm_init(struct vm *vm, const struct program *program);
 void vm_free(struct vm *vm);
 struct value vm_evaluate(struct vm *vm, const struct program_code *code);
-/* The same of code that only reads program.paths[path]; PROGRAM_NONE: of any code. */
+/* Evaluates an expression. If it is a plain path, pass the path's index to bypass the interpreter. Otherwise pass
+ * PROGRAM_NONE. */
 static inline struct value vm_read(struct vm *vm, const struct program_code *code, uint32_t path)
 {
     if (path == PROGRAM_NONE) return vm_evaluate(vm, code);
     return UNLIKELY(work_is_spent(&vm->work)) ? value_null() : event_path(&vm->work, vm->event, vm->program, path);
 }
-/* A copy that lives as long as the machine: globals. */
+/* Returns a deep copy that is valid until vm_free(). Used for globals. */
 struct value vm_keep(struct vm *vm, struct value v);
 
-/* One of builtins.def; implemented in builtins.c. */
+/* Calls a built-in function. Implemented in builtins.c. */
 struct value builtin_call(struct vm *vm, enum builtin builtin, const struct value *args, uint32_t args_count);

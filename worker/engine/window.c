@@ -1,52 +1,58 @@
-/* Windows (docs/vpl.md 7.2), with their aggregates or without.
+/* Tumbling, sliding, session and `while` windows.
  *
- * Without aggregate the rows of a cell are its events. Else one record of aggregates is enough, or, if the window slides, one for each of its panes:
- * the time or the number of events between two results. Then a result costs the same however long the window is, by two stacks (Tangwongsan,
- * Hirzel, Schneider, Wu: General incremental sliding-window aggregation, 2015): each pane in front holds the aggregates of itself and of all
- * behind it in front, the head those of all other panes. Some aggregates need the values, too: these are kept beside the records.
+ * A window without aggregates stores its events as the rows of a cell. A window with aggregates stores a single
+ * aggregate record, or one record per pane if it slides. A pane is the span of time or events between two window
+ * boundaries. Values for aggregates such as median are buffered in addition to the records.
  *
- * Where a partition_by follows, the window has one cell that knows when its results are due, and whose rows name the groups. Each of those has a cell
- * of its own. */
+ * Sliding windows use the two-stacks algorithm, so the amortized cost of a result does not depend on the window length
+ * (Tangwongsan, Hirzel, Schneider and Wu, "General incremental sliding-window aggregation", 2015). Each front pane
+ * holds the aggregate of itself and all newer front panes. The cell head holds the aggregate of the back panes.
+ *
+ * If partition_by follows the window, each group has its own cell. The window's cell then holds the timer and one row
+ * per group. */
 
 #include "common/base/mem.h"
 #include "worker/engine/aggregate.h"
 #include "worker/engine/held_event.h"
 
-#define GROUP_TAG '\xff'      /* begins the key of a group: no value's does */
+#define GROUP_TAG '\xff' /* First byte of a group's key. No encoded value starts with this byte. */
 #define VALUES_GONE_MIN 64u
-#define EVENTS_SEEN_MAX (INT64_C(1) << 53)    /* nobody has counted so far */
+#define EVENTS_SEEN_MAX (INT64_C(1) << 53) /* Limit for the event count in a snapshot. Unreachable in practice. */
 
-struct window {               /* made at load */
+struct window { /* Record layout and scratch buffers of a window operator, created at load time. */
     const struct program_window *program;
-    struct aggregates *aggregates;            /* NULL: the events are kept */
-    int64_t step;             /* a pane: ms between two results; events that all results have together */
+    struct aggregates *aggregates; /* NULL if the window stores events instead of aggregates. */
+    /* Size of a pane, in milliseconds or events. For a sliding count window, this is the greatest common divisor of the
+     * length and the slide. */
+    int64_t step;
     bool is_sliding, has_head;
-    uint32_t kept;            /* so many values of each event are */
-    uint32_t values_at, record_at;            /* in the values of a head */
-    uint32_t pane_at;         /* in those of a row: the aggregates */
-    uint32_t head_at;         /* of struct window_head in the bytes of a head */
-    uint32_t row_end_at;      /* of struct row_end in the bytes of a row */
-    struct value *values;     /* of the current event's arguments, and its group */
+    uint32_t kept; /* Number of values buffered per event. */
+    uint32_t values_at, record_at; /* Indexes of the value buffer and the aggregate record in the cell head. */
+    uint32_t pane_at; /* Index of the aggregate record in a row. */
+    uint32_t head_at; /* Offset of struct window_head in the head's raw bytes. */
+    uint32_t row_end_at; /* Offset of struct row_end in a row's raw bytes. */
+    struct value *values; /* The current event's aggregate arguments, followed by its group value. */
     struct value *given;
     struct bytes_buffer group, group_key;
 };
-/* A head begins with these values, where the window needs them: that of `while`, the kept values of the events, those of the aggregates. Behind the
- * bytes of the aggregates follows this, if the window slides, can be empty, has groups or keeps values. */
+/* A cell head contains, as needed, the `while` value, the value buffer, the aggregate record and this struct. The
+ * struct is present if the window slides, emits empty results, has groups or buffers values. */
 struct window_head {
-    int64_t last_ms;          /* of the last event */
-    int64_t seen;             /* events */
-    uint64_t listed;          /* of a group: the turn of the store in which the window named it */
-    uint32_t front, back;     /* panes in front; panes behind them whose aggregates the head has */
-    uint32_t kept, gone;      /* events whose values are kept; older ones whose values are still there */
+    int64_t last_ms; /* Time of the last event. */
+    int64_t seen; /* Number of events received. */
+    uint64_t listed; /* For a group, the store tick at which it was added to the window's rows. */
+    uint32_t front, back; /* Number of front panes, and of back panes that have been merged into the head. */
+    /* Number of live events in the value buffer, and of expired events not yet removed from it. */
+    uint32_t kept, gone;
 };
-struct row_end {              /* a row: aggregates, or an event, and behind their bytes */
-    int64_t at;               /* the end of the pane, see pane_end; or the event's time */
+struct row_end { /* Trailer of a row that holds a pane or an event. */
+    int64_t at; /* The end of the pane (see pane_end()), or the time of the event. */
 };
-struct group_row {            /* or a group, its value in front */
-    uint64_t listed;          /* as in the group's head; 0: it is gone */
+struct group_row { /* Trailer of a row that refers to a group. The row's first value is the group value. */
+    uint64_t listed; /* Must equal listed_tick in the group's head. 0 marks the row for removal. */
 };
 
-/* ---- life ---- */
+/* ---- Creation and record layout ---- */
 static int64_t common_divisor(int64_t a, int64_t b)
 {
     while (b != 0) {
@@ -120,8 +126,9 @@ static struct held *pane(const struct stage *stage, const struct cell *cell, uin
 }
 static struct held *last_row(const struct stage *stage, const struct cell *cell) { return cell_row(&stage->store, cell, cell->rows_count - 1); }
 
-/* ---- kept values: in one array, event behind event ---- */
-/* The array loses its oldest values when most of them are gone: so each one is moved a few times at most. */
+/* ---- Value buffer ---- */
+/* Expires the buffered values of the oldest `events` events. The buffer is compacted only when at least half of it has
+ * expired, which keeps the amortized cost constant. */
 static void forget_values(struct pipeline *p, struct stage *stage, struct cell *cell, uint32_t events)
 {
     const struct window *w = stage->own;
@@ -138,13 +145,14 @@ static void keep_values(struct pipeline *p, struct stage *stage, struct cell *ce
     struct window_head *head = head_of(stage, cell);
     if (head->kept == LIMIT_WINDOW_EVENTS_MAX) {
         forget_values(p, stage, cell, 1);
-        stage->store.evicted += w->program->kind != PROGRAM_WINDOW_COUNT;     /* else no result needs the oldest ones any more */
+        /* A count window no longer needs these values, so it does not report an eviction. */
+        stage->store.evicted += w->program->kind != PROGRAM_WINDOW_COUNT;
     }
     for (uint32_t i = 0; i < w->kept; i++)
         held_push(&stage->store.pool, &cell->head[w->values_at], &p->vm.work, w->values[aggregates_kept(w->aggregates, i)]);
     head->kept++;
 }
-/* False: there is no memory left for this input. */
+/* Decodes the buffered values. Returns false if the memory budget is exhausted. */
 static bool load_values(struct pipeline *p, const struct stage *stage, struct cell *cell, struct aggregate_rows *out)
 {
     const struct window *w = stage->own;
@@ -158,8 +166,8 @@ static bool load_values(struct pipeline *p, const struct stage *stage, struct ce
     return true;
 }
 
-/* ---- panes ---- */
-/* Of the current event: in ms, or in events of the window. */
+/* ---- Panes ---- */
+/* Returns the end of the current event's pane, as a time in milliseconds or as an event count. */
 static int64_t pane_end(const struct stage *stage, struct cell *window)
 {
     const struct window *w = stage->own;
@@ -167,7 +175,7 @@ static int64_t pane_end(const struct stage *stage, struct cell *window)
     int64_t before = head_of(stage, window)->seen - 1;
     return before - before % w->step + w->step;
 }
-/* All panes go to the front, and each gets what those behind it have. */
+/* Moves all panes to the front stack. Each pane then holds the aggregate of itself and all newer panes. */
 static void panes_to_front(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
     const struct window *w = stage->own;
@@ -181,7 +189,7 @@ static bool has_open_pane(const struct stage *stage, struct cell *cell)
 {
     return cell->rows_count > head_of(stage, cell)->front + head_of(stage, cell)->back;
 }
-/* The last pane is complete: the head has it, too. */
+/* Closes the open pane, if any, and merges it into the back aggregate in the head. */
 static void end_pane(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
     const struct window *w = stage->own;
@@ -195,7 +203,7 @@ static uint64_t events_in_panes(const struct stage *stage, struct cell *cell)
     uint64_t front = head_of(stage, cell)->front == 0 ? 0 : aggregates_count(w->aggregates, pane(stage, cell, 0));
     return front + aggregates_count(w->aggregates, record_of(w, cell));
 }
-/* What a window holds that ends at `end`. All its panes are complete. */
+/* Closes the open pane and drops the panes or events that precede the window ending at `end`. */
 static void slide_to(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
 {
     const struct window *w = stage->own;
@@ -219,7 +227,9 @@ static struct held *make_pane(struct pipeline *p, struct stage *stage, struct ce
     const struct window *w = stage->own;
     bool is_new = !has_open_pane(stage, cell) || end_of(stage, last_row(stage, cell))->at != end;
     if (is_new) {
-        bool slides_soon = w->program->kind == PROGRAM_WINDOW_TIME && w->kept == 0;        /* with the next result; values have a limit */
+        /* A time window can postpone sliding until its next result. With buffered values it must slide now, to stay
+         * within the buffer limit. */
+        bool slides_soon = w->program->kind == PROGRAM_WINDOW_TIME && w->kept == 0;
         if (slides_soon) end_pane(p, stage, cell);
         else slide_to(p, stage, cell, end);
         end_of(stage, cell_push(&stage->store, cell))->at = end;
@@ -227,7 +237,7 @@ static struct held *make_pane(struct pipeline *p, struct stage *stage, struct ce
     return pane(stage, cell, cell->rows_count - 1);
 }
 
-/* ---- results ---- */
+/* ---- Results ---- */
 static void pass_result(struct pipeline *p, struct stage *stage, struct key key)
 {
     const struct window *w = stage->own;
@@ -258,7 +268,7 @@ static void pass_events(struct pipeline *p, struct stage *stage, const struct ce
     }
 }
 
-/* ---- groups ---- */
+/* ---- Groups ---- */
 static struct key key_of_group(struct pipeline *p, struct window *w, struct key window, struct value group)
 {
     struct key key = key_of(&p->vm.work, &w->group, group);
@@ -275,7 +285,8 @@ static bool is_group(const struct stage *stage, const struct cell *cell)
     struct key key = cell_key(&stage->store, cell);
     return key.length > 0 && key.data[0] == GROUP_TAG;
 }
-static struct key group_of(const struct stage *stage, const struct cell *cell)          /* as key_of made it */
+/* Returns the key of the group value, without the window's key prefix. */
+static struct key group_of(const struct stage *stage, const struct cell *cell)
 {
     struct key key = cell_key(&stage->store, cell);
     uint32_t before;
@@ -296,14 +307,15 @@ static struct cell *make_group(struct pipeline *p, struct stage *stage, struct c
 {
     struct cell *cell = store_make(&stage->store, key_of_group(p, stage->own, cell_key(&stage->store, window), value));
     if (head_of(stage, cell)->listed > window->born) return cell;
-    clear_all(stage, cell);                                 /* of an earlier window, which was evicted */
+    clear_all(stage, cell); /* The cell may contain data from an earlier window that was evicted. */
     struct held *row = cell_push(&stage->store, window);
     held_set(&stage->store.pool, &row[0], &p->vm.work, value);
     group_row_of(stage, row)->listed = head_of(stage, cell)->listed = cell->used;
     return cell;
 }
 static bool is_gone(const void *bytes) { return ((const struct group_row *)bytes)->listed == 0; }
-/* The groups of a window that ends at `end`, in the order in which they appeared. Those that hold nothing any more are gone; is_last: all of them will be. */
+/* Emits one result per group for the window ending at `end`, in order of first appearance. Removes the groups that have
+ * no data left. If `is_flush` is set, the caller removes their cells. */
 static void pass_groups(struct pipeline *p, struct stage *stage, struct cell *window, int64_t end, bool is_last)
 {
     const struct window *w = stage->own;
@@ -312,7 +324,8 @@ static void pass_groups(struct pipeline *p, struct stage *stage, struct cell *wi
         struct held *row = cell_row(&stage->store, window, i);
         struct key key = key_of_group(p, stage->own, cell_key(&stage->store, window), held_get(&row[0], &p->vm.work));
         struct cell *cell = store_find(&stage->store, key);
-        bool is_listed = cell != NULL && head_of(stage, cell)->listed == group_row_of(stage, row)->listed;        /* else it was evicted */
+        /* False if the group was evicted. */
+        bool is_listed = cell != NULL && head_of(stage, cell)->listed == group_row_of(stage, row)->listed;
         if (is_listed && w->is_sliding) slide_to(p, stage, cell, end);
         if (is_listed && (!w->is_sliding || cell->rows_count > 0)) pass_aggregates(p, stage, cell, group_of(stage, cell));
         bool is_kept = is_listed && w->is_sliding && cell->rows_count > 0;
@@ -321,11 +334,12 @@ static void pass_groups(struct pipeline *p, struct stage *stage, struct cell *wi
         work_tidy(&p->vm.work, mark);
     }
     cell_filter(&stage->store, window, 0, window->rows_count, is_gone);
-    (void)store_find(&stage->store, cell_key(&stage->store, window));          /* so it is not evicted before its groups */
+    /* Touch the window's cell so that it is not evicted before its groups. */
+    (void)store_find(&stage->store, cell_key(&stage->store, window));
 }
 
-/* ---- time ---- */
-/* The result of what the cell holds now, as a window that ends at `end`. */
+/* ---- Timers ---- */
+/* Emits the current contents of the cell as the window that ends at `end`. */
 static void pass_all(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end, bool is_last)
 {
     const struct window *w = stage->own;
@@ -362,7 +376,7 @@ static int64_t first_boundary(const struct window *w, int64_t now_ms)
     return now_ms - (since < 0 ? since + w->step : since) + w->step;
 }
 
-/* ---- events ---- */
+/* ---- Event processing ---- */
 static void read_values(struct pipeline *p, const struct window *w, const struct event *event)
 {
     for (uint32_t i = 0; i < w->program->arguments_count; i++) {
@@ -413,7 +427,7 @@ static void take_counted(struct pipeline *p, struct stage *stage, struct cell *c
     if (w->aggregates != NULL && !has_group(w)) slide_to(p, stage, cell, seen);
     pass_all(p, stage, cell, seen, false);
 }
-/* A new value ends the run of the old one, now. */
+/* Closes a `while` window and starts a new one if the event has a different value. */
 static void take_value(struct pipeline *p, struct stage *stage, struct cell *cell, const struct event *event)
 {
     const struct window *w = stage->own;
@@ -449,13 +463,13 @@ static bool window_take(struct pipeline *p, struct stage *stage, const struct ev
 static void window_flush(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
     const struct window *w = stage->own;
-    if (has_group(w) && is_group(stage, cell)) return;      /* its window has told of it */
+    if (has_group(w) && is_group(stage, cell)) return; /* Groups are flushed through their window's cell. */
     bool has_told = w->program->kind == PROGRAM_WINDOW_ALL || (w->program->kind == PROGRAM_WINDOW_COUNT && w->is_sliding);
     if (!has_told && w->is_sliding && !has_group(w)) slide_to(p, stage, cell, cell->due_ms);
     if (!has_told && !is_empty(stage, cell)) pass_all(p, stage, cell, cell->due_ms, true);
 }
 
-/* ---- what somebody else wrote ---- */
+/* ---- Validating snapshot data ---- */
 static bool is_key_good(const struct stage *stage, const struct cell *cell, bool is_of_group)
 {
     struct key key = cell_key(&stage->store, cell);

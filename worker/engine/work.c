@@ -1,3 +1,4 @@
+/* Budget accounting and arena management. */
 #include "worker/engine/work.h"
 
 #include <stdlib.h>
@@ -47,7 +48,8 @@ void work_rewind(struct work *work, struct work_mark mark)
 void work_batch_end(struct work *work)
 {
     if (work->bytes_used == 0) return;
-    if (work->bytes_used > 2 * WORK_KEPT_BYTES) arena_free(&work->arena);      /* else many small turns have filled it, and more may follow */
+    /* Free the arena only after unusually high usage. Normal usage by many small inputs is likely to recur. */
+    if (work->bytes_used > 2 * WORK_KEPT_BYTES) arena_free(&work->arena);
     else arena_reset(&work->arena);
     if (work->text.capacity > TEXT_KEPT_BYTES) text_builder_free(&work->text);
     if (work->held.capacity > WORK_KEPT_BYTES) bytes_buffer_free(&work->held);

@@ -1,6 +1,10 @@
-/* What one input may spend. Evaluation steps: each stream has its own, so that one which runs away takes nothing from the others. Memory of the
- * arena: it costs steps, so that every loop, copy and search of a program is bounded by one number (LIMIT_EVALUATION_STEPS_MAX); what a stream
- * and all that it caused leave behind is given back before the next stream runs, if it is much. */
+/* Resource budgets and temporary memory for processing one input.
+ *
+ * Each stream has its own budget of evaluation steps, so a runaway stream cannot starve the others. Arena allocations
+ * also cost steps. LIMIT_EVALUATION_STEPS_MAX therefore bounds every loop, copy and search in a program. If a stream
+ * leaves much temporary data in the arena, that data is freed before the next stream runs.
+ *
+ * Use these functions only on the pipeline's thread. */
 #pragma once
 
 #include <stdbool.h>
@@ -13,51 +17,57 @@
 #include "common/base/limits.h"
 
 #define WORK_BYTES_PER_STEP 64u
-#define WORK_STEPS_PER_DELIVERY 100u                        /* of an event to a stream by another: diamonds of merges double them */
-#define WORK_STEPS_PER_RELEASE 10000u                       /* at least so many has each stream for an event that an operator had kept */
-#define WORK_RELEASES_MAX LIMIT_PARTITIONS_MAX              /* of such events for one input: further ones use what their streams have left */
-#define WORK_BYTES_MAX (256u << 20)                         /* of the arena at a time: four streams in a row that spend all their steps on memory */
-#define WORK_KEPT_BYTES (256u << 10)                        /* of the arena: garbage beyond that is given back */
-#define WORK_NOBODY UINT32_MAX                              /* instead of a stream: the program's globals, finding out who takes an input */
+/* Cost of passing an event to another stream. This bounds diamond-shaped merges, each of which doubles the
+ * deliveries. */
+#define WORK_STEPS_PER_DELIVERY 100u
+#define WORK_STEPS_PER_RELEASE 10000u /* Steps guaranteed to each stream for every event that an operator emits. */
+/* Maximum number of refills per input. Further events use the remaining steps. */
+#define WORK_RELEASES_MAX LIMIT_PARTITIONS_MAX
+/* Arena size limit. Enough for four chained streams that spend all their steps on memory. */
+#define WORK_BYTES_MAX (256u << 20)
+#define WORK_KEPT_BYTES (256u << 10) /* Temporary data in the arena is freed once it exceeds this size. */
+#define WORK_NOBODY UINT32_MAX /* Stream index used outside any stream, such as for globals and routing. */
 
-struct work_mark {            /* a place in the arena; zeroed is its beginning */
+struct work_mark { /* A position in the arena. A zeroed mark is the start. */
     struct arena_mark arena;
     uint64_t bytes_used;
 };
-struct work_budget {          /* of a stream, if it has spent any of `input` */
-    uint64_t faults;          /* limits that it has hit, since the pipeline began */
+struct work_budget { /* The saved budget of one stream. steps_left is valid only for the input `input_number`. */
+    uint64_t faults; /* Number of times that the stream has hit a limit since the pipeline started. */
     uint64_t input;
     uint64_t steps_left;
-    uint32_t release;         /* the last that has given it steps */
-    uint32_t reserve_bytes;   /* that it has taken, see work_take_reserve */
+    uint32_t release; /* The value of work.refills when the budget was saved. */
+    uint32_t reserve_bytes; /* Bytes used from the output reserve. See work_charge_reserve(). */
 };
 struct work_fault {
-    const char *cause;        /* static, for people: "it takes too many steps" */
+    const char *cause; /* A static, human-readable message. */
     uint32_t stream;
 };
 
 struct work {
-    struct arena arena;       /* owned; emptied by work_batch_end */
-    uint64_t steps_left;      /* of `stream` */
-    uint64_t steps_untouched; /* equal to steps_left as long as no stream has spent any of this input: then they need not be told apart */
-    uint32_t stream;          /* that runs now; or WORK_NOBODY */
-    uint32_t release;         /* counts events that operators had kept and give now, of this input */
-    uint32_t generation;      /* counts rewinds: what was parsed into the arena before one is parsed again */
-    uint64_t input;           /* its number */
-    struct work_budget *budgets;              /* owned; by stream */
-    uint64_t bytes_used;      /* of the arena */
-    struct work_mark floor;   /* what lies above is garbage when the next stream begins */
+    struct arena arena; /* Temporary memory. Reset by work_batch_end(). */
+    uint64_t steps_left; /* Remaining budget of the current stream. */
+    /* Equals steps_left until a step is charged for this input. Until then, switching streams needs no bookkeeping. */
+    uint64_t steps_untouched;
+    uint32_t stream; /* The current stream, or WORK_NO_STREAM. */
+    uint32_t release; /* Number of budget refills during this input. */
+    uint32_t generation; /* Incremented on each rewind, which invalidates parse results cached in the arena. */
+    uint64_t input; /* Sequence number of the current input. */
+    struct work_budget *budgets; /* One entry per stream. Owned by this struct. */
+    uint64_t bytes_used; /* Bytes allocated from the arena. */
+    struct work_mark floor; /* Allocations above this mark may be freed when the next stream starts. */
     uint64_t output_bytes_left;
-    bool has_kept;            /* this input brings out what operators had kept: so much more may come */
-    uint64_t faults;          /* limits that were hit, since the pipeline began */
-    struct text_builder text; /* owned; scratch for one operation at a time */
-    struct bytes_buffer held; /* the same for values that are being written down */
-    int64_t second;           /* the last one written, and how: events of one second differ in three digits only */
-    char second_text[32];     /* its quotes included */
-    struct work_fault fault;  /* the last one */
+    bool has_kept; /* The output budget has been raised because this input releases buffered events. */
+    uint64_t faults; /* Number of times that a limit was hit since the pipeline started. */
+    struct text_builder text; /* Scratch buffer for one string operation at a time. */
+    struct bytes_buffer held; /* Scratch buffer for serializing values. */
+    int64_t second; /* The second that second_text represents. Timestamps within it differ only in three digits. */
+    char second_text[32]; /* Cached RFC 3339 timestamp, including its quotes. */
+    struct work_fault fault; /* The most recent fault. */
 };
 
-static inline void work_begin(struct work *work)            /* a new input */
+/* Resets the budgets for a new input. */
+static inline void work_begin(struct work *work)
 {
     work->steps_left = work->steps_untouched = LIMIT_EVALUATION_STEPS_MAX;
     work->output_bytes_left = LIMIT_OUTPUT_BYTES_MAX + LIMIT_OUTPUT_RESERVE_BYTES;
@@ -69,55 +79,59 @@ static inline bool work_is_spent(const struct work *work)
 {
     return work->steps_left == 0;
 }
-static inline void work_fault(struct work *work, const char *cause)         /* a limit was hit */
+/* Records that the current stream has hit a limit. `cause` must be a static string. */
+static inline void work_fault(struct work *work, const char *cause)
 {
     work->faults++;
     work->fault = (struct work_fault){ cause, work->stream };
     if (work->stream != WORK_NOBODY) work->budgets[work->stream].faults++;
 }
-/* False, and nothing is left, if that is more than there is. */
+/* Deducts `steps` from the budget. If that exhausts the budget, records a fault and returns false. */
 static inline bool work_charge(struct work *work, uint64_t steps)
 {
     if (LIKELY(steps < work->steps_left)) {
         work->steps_left -= steps;
         return true;
     }
-    if (work->steps_left != 0) work_fault(work, "it takes too many steps");
+    if (work->steps_left != 0) work_fault(work, "evaluation exceeded the step limit");
     work->steps_left = 0;
     return false;
 }
-/* An event comes out that an operator had kept, or made among many: it has steps of its own. */
+/* Tops up the step budget for an event emitted by a stateful operator or by `.process`. */
 static inline void work_release(struct work *work)
 {
     if (work->release == WORK_RELEASES_MAX) return;
     work->release++;
     if (work->steps_left < WORK_STEPS_PER_RELEASE) work->steps_left = WORK_STEPS_PER_RELEASE;
 }
-/* The same of one that may have come long ago: those before it had room for their outputs, too. */
+/* Like work_refill(), but also raises the output budget once per input. Buffered events come from earlier inputs, which
+ * had output budgets of their own. */
 static inline void work_release_kept(struct work *work)
 {
     if (!work->has_kept) work->output_bytes_left += LIMIT_STATE_BYTES_MAX;
     work->has_kept = true;
     work_release(work);
 }
-/* The last bytes of output are not for who comes first: each stream gets LIMIT_PAYLOAD_BYTES_MAX of them at most. */
+/* Charges an output to the reserve at the end of the output budget. Each stream may use at most LIMIT_PAYLOAD_BYTES_MAX
+ * of the reserve, so one stream cannot starve the others. Returns false if the output does not fit. */
 bool work_take_reserve(struct work *work, uint32_t streams_count, size_t bytes);
-/* False: an output of that size has no room. */
+/* Charges `bytes` to the output budget. Returns false if the output does not fit. */
 static inline bool work_take_output(struct work *work, uint32_t streams_count, size_t bytes)
 {
     if (UNLIKELY(work->output_bytes_left < LIMIT_OUTPUT_RESERVE_BYTES + bytes)) return work_take_reserve(work, streams_count, bytes);
     work->output_bytes_left -= bytes;
     return true;
 }
-/* From now on `stream` spends. */
+/* Saves the current stream's budget and switches to the budget of `stream`. */
 void work_change_stream(struct work *work, uint32_t stream);
-/* NULL if the budget is spent. */
+/* Allocates from the arena and charges steps for the size. Returns NULL if the budget is exhausted. */
 void *work_alloc(struct work *work, size_t size_bytes);
-/* The same without steps, for events: they are built after the steps are spent, too. */
+/* Allocates from the arena without charging steps, because events must still be built after the steps are exhausted.
+ * Returns NULL if the arena would exceed WORK_BYTES_MAX. */
 static inline void *work_alloc_structure(struct work *work, size_t size_bytes)
 {
     if (UNLIKELY(work->bytes_used + size_bytes > WORK_BYTES_MAX)) {
-        work_fault(work, "it takes too much memory");
+        work_fault(work, "evaluation exceeded the memory limit");
         return NULL;
     }
     work->bytes_used += size_bytes;
@@ -127,14 +141,16 @@ static inline struct work_mark work_mark(const struct work *work)
 {
     return (struct work_mark){ .arena = arena_mark(&work->arena), .bytes_used = work->bytes_used };
 }
-/* Gives back what was allocated since. Values that were read from inputs before and parsed since are parsed again. */
+/* Frees everything allocated since `mark`. Lazily parsed input values are parsed again on their next access. */
 void work_rewind(struct work *work, struct work_mark mark);
-/* The same if that is much: between the things of a turn that may have any number of them. */
+/* Rewinds to `mark` if more than WORK_RECLAIM_BYTES were allocated since. Call this in loops over an unbounded number
+ * of events. */
 static inline void work_tidy(struct work *work, struct work_mark mark)
 {
     if (UNLIKELY(work->bytes_used - mark.bytes_used > WORK_KEPT_BYTES)) work_rewind(work, mark);
 }
-/* What is done between suspend and resume costs nothing: writing an output must not change what the program computes. */
+/* Disables step accounting until the returned value is passed to work_resume(). Internal work, such as serializing an
+ * output, must not affect the program's results. */
 static inline uint64_t work_suspend(struct work *work)
 {
     uint64_t steps_left = work->steps_left;

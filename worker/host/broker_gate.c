@@ -1,25 +1,25 @@
-/* Gates by address; the scout is the turn that may try while its gate is closed. */
+/* Per-address circuit breakers and session takeover detection. */
 #include "worker/host/broker_gate.h"
 
 #include <string.h>
 
 #include "common/base/mem.h"
 
-#define SETTLED_MS 10000u                /* a connection that lived this long forgets earlier ones */
+#define SETTLED_MS 10000u /* A connection that lasts this long resets the takeover count. */
 #define PAUSE_FIRST_MS 1000u
 #define PAUSE_MAX_MS 4000u
 
 struct broker_gate {
     struct list node;
     char *address;
-    struct list waiting;                 /* of struct gate_turn, longest waiting first */
-    struct list all;                     /* of struct gate_turn */
-    struct gate_turn *scout;             /* of the waiting, or trying; NULL while the gate is open */
+    struct list waiting; /* List of struct breaker_member, in FIFO order. */
+    struct list all; /* List of struct breaker_member. */
+    struct gate_turn *scout; /* The only member that may connect. NULL while the breaker is closed. */
     uint32_t members;
-    uint32_t up;                         /* members whose connection is up */
-    uint64_t lost;                       /* members that were up and ended, ever */
-    uint32_t failures;                   /* of scouts in a row */
-    char *reason;                        /* NULL: open */
+    uint32_t up; /* Number of connected members. */
+    uint64_t lost; /* Total number of established connections that have ended. */
+    uint32_t failures; /* Consecutive failed probes. */
+    char *reason; /* NULL while the breaker is closed. */
 };
 
 void gate_join(struct list *gates, struct gate_turn *turn, const char *address)
@@ -151,7 +151,7 @@ const char *gate_reason(const struct gate_turn *turn)
     return turn->gate == NULL || turn->gate->reason == NULL ? "" : turn->gate->reason;
 }
 
-/* ---- takeovers: closings that nothing explains, counted ------------------------------------------------------------------ */
+/* ---- Session takeover detection ---- */
 bool takeover_on_closed(struct takeover_watch *watch, const struct takeover_others *others, uint64_t now_ms)
 {
     if (now_ms - watch->up_ms >= SETTLED_MS) watch->in_a_row = 0;
@@ -170,7 +170,7 @@ bool takeover_on_up(struct takeover_watch *watch, const struct takeover_others *
     watch->up_ms = now_ms;
     if (!watch->is_suspect) return false;
     watch->is_suspect = false;
-    if (others->losses != watch->losses) {       /* the broker itself was away */
+    if (others->losses != watch->losses) { /* Other connections were lost too, which indicates a broker outage. */
         watch->in_a_row = 0;
         return false;
     }

@@ -1,10 +1,11 @@
-/* What the connections of a data thread to one broker know of one another: who tries while it is away, and whether another client has taken
- * the session of one.
+/* A circuit breaker shared by all of a data thread's connections to one broker, and the detection of session takeovers.
  *
- * Who tries while a broker is away (a circuit breaker that they share): of all connections of a data thread to one address, one at a time,
- * with growing pauses and jitter. The others wait; as soon as somebody is answered all of them go. So an outage costs the network a few
- * connects however many pipelines there are, and yet everybody is back within a pause of the broker's return. Who failed goes to the end of
- * the queue: what is wrong with one connection alone does not keep the others out. Data thread only; it keeps no time itself. */
+ * While the broker is unreachable, the breaker is open and only one connection, the probe, retries with exponential
+ * backoff and jitter. Any response closes the breaker and lets all connections proceed. An outage therefore causes few
+ * attempts regardless of the number of pipelines, and recovery takes at most one backoff interval. A failed probe moves
+ * to the end of the queue, so one faulty connection cannot block the others.
+ *
+ * Data thread only. The caller provides the timers. */
 #pragma once
 
 #include <stdbool.h>
@@ -13,59 +14,69 @@
 #include "common/base/list.h"
 
 struct broker_gate;
-struct gate_turn {                       /* of one connection; zeroed is in no gate */
-    struct list node;                    /* among those that wait */
+struct gate_turn { /* A connection's membership in a breaker. A zeroed struct belongs to no breaker. */
+    struct list node; /* Node in the list of waiting members. */
     struct list member;
-    struct broker_gate *gate;            /* NULL: it has no address, and is free to go */
+    struct broker_gate *gate; /* If NULL, the connection is never blocked. */
     bool is_up, is_waiting;
-    uint64_t lost;                       /* how often it was up and ended */
-    void (*on_open)(struct gate_turn *turn);                       /* it may try now */
-    void (*on_scout)(struct gate_turn *turn, uint32_t doublings);  /* it shall try after a pause, for all */
-    void (*on_doubt)(struct gate_turn *turn);                      /* it is up, but another one fell silent: is the broker still there? */
+    uint64_t lost; /* Number of established connections that this member has lost. */
+    void (*on_open)(struct gate_turn *turn); /* The breaker closed. The member may connect now. */
+    /* The member is now the probe and must retry after a backoff. */
+    void (*on_scout)(struct gate_turn *turn, uint32_t doublings);
+    /* Another member timed out, so this connected member should check that the broker is alive. */
+    void (*on_doubt)(struct gate_turn *turn);
 };
 
-/* address is copied. NULL: nothing happens. gates: of the thread. */
+/* Adds the member to the breaker for `address` in the thread's list, creating the breaker if needed. Copies the
+ * address. Does nothing if the address is NULL. */
 void gate_join(struct list *gates, struct gate_turn *turn, const char *address);
-/* Also without gate_join. Another one becomes the scout in its place. */
+/* Removes the member and chooses a new probe if needed. Safe to call without breaker_join. */
 void gate_leave(struct gate_turn *turn);
-/* false: it waits, and on_open or on_scout follows. */
+/* Returns true if the member may connect now. Otherwise it waits for on_allowed or on_probe. */
 bool gate_enter(struct gate_turn *turn);
-/* The broker said something to this connection; is_up: even yes. Opens the gate. */
+/* Records a response from the broker, which closes the breaker. `is_up` means that the broker also accepted the
+ * connection. */
 void gate_answered(struct gate_turn *turn, bool is_up);
-/* A connection that was up is over. */
+/* Records the end of an established connection. */
 void gate_lost(struct gate_turn *turn);
-/* It is over because nothing was heard any more: all that are up are asked on_doubt. */
+/* Records a network failure and calls on_check_liveness for all other connected members. */
 void gate_silent(struct gate_turn *turn);
-/* Nobody answered; reason is copied. false: others are connected, so this is a matter of its own. true: it waits as in gate_enter. */
+/* Records an attempt that got no response. If other members are connected, returns false and the caller retries on its
+ * own. Otherwise opens the breaker, copies `reason` and returns true. The member then waits for on_allowed or
+ * on_probe. */
 bool gate_unanswered(struct gate_turn *turn, const char *reason);
-/* Of the other connections to that address: how many are up, and how many that were up have ended, ever. */
+/* These return the number of other members that are connected, and the total number of connections that other members
+ * have lost. */
 uint32_t gate_others_up(const struct gate_turn *turn);
 uint64_t gate_others_lost(const struct gate_turn *turn);
-/* Why it waits. */
+/* Returns the error that opened the breaker, or "" if the breaker is closed. */
 const char *gate_reason(const struct gate_turn *turn);
 
-/* ---- takeovers ---- */
-/* Has another client taken the session of a connection? Brokers rarely say so (mosquitto 2.0 only closes, in MQTT 5 too), and what they
- * do looks like a restart. Evidence: the broker closed a connection that was up, answered the next attempt at once, and
- *  - its other connections of this thread lived through that: it was this one alone, or
- *  - it closed the next one soon again, though nothing else was lost.
- * Who is pushed out again and again comes back slowly: no war over a session. Pure; times are those of one clock. */
-struct takeover_watch {                  /* of one connection; zeroed: nothing has happened */
+/* ---- Session takeover detection ---- */
+/* Detects that another client has taken over a connection's session. Brokers rarely report this. Mosquitto 2.0 just
+ * closes the socket, even in MQTT 5, which resembles a restart. A takeover is assumed if the broker closed the
+ * connection, accepted the next attempt immediately, and one of these conditions holds:
+ * - The thread's other connections to the broker stayed up.
+ * - The broker soon closed the new connection too, and no other connection was lost.
+ *
+ * Repeated takeovers increase the reconnect delay, so that two clients do not disconnect each other in a tight loop.
+ * All times must come from the same clock. */
+struct takeover_watch { /* Per-connection state. Zero-initialize before use. */
     uint64_t up_ms;
-    bool is_suspect;                     /* closed by the broker, and nobody knows why yet */
-    uint32_t others;                     /* connections to that broker that were up then */
-    uint64_t losses;                     /* how many it had lost until then */
-    uint32_t in_a_row;                   /* closings that were answered at once */
+    bool is_suspect; /* The broker closed the connection for an unknown reason. */
+    uint32_t others; /* Value of takeover_others.up at the disconnect. */
+    uint64_t losses; /* Value of takeover_others.losses at the disconnect. */
+    uint32_t in_a_row; /* Consecutive disconnects after which the first reconnect succeeded. */
 };
-struct takeover_others {                 /* of the same broker, this connection left out */
+struct takeover_others { /* Counters for the thread's other connections to the same broker. */
     uint32_t up;
-    uint64_t losses;                     /* ever; grows when one that was up is over */
+    uint64_t losses; /* Total number of established connections that have ended. */
 };
-/* The broker has closed the connection without a word. True: another client is at it. */
+/* Records that the broker closed the connection without a reason. Returns true if a takeover is detected. */
 bool takeover_on_closed(struct takeover_watch *watch, const struct takeover_others *others, uint64_t now_ms);
-/* It ended in another way, or an attempt was not answered: that explains it. */
+/* Resets the detection after a disconnect with a known cause or an attempt without a response. */
 void takeover_on_explained(struct takeover_watch *watch);
-/* The connection is up. True: it was taken by another client, and takeover_on_closed has not said so. */
+/* Records a successful connect. Returns true for a takeover that takeover_on_closed has not already reported. */
 bool takeover_on_up(struct takeover_watch *watch, const struct takeover_others *others, uint64_t now_ms);
-/* How long to wait before it may be made again. */
+/* Returns the delay before the next reconnect. */
 uint64_t takeover_pause_ms(const struct takeover_watch *watch);

@@ -1,33 +1,35 @@
+/* Publishes the rescale marker and stops a replica when the marker arrives. */
 #include "worker/host/cut.h"
 
 #include "common/base/mem.h"
 #include "worker/host/instance.h"
 
-#define WAIT_MS 5000u                    /* for the marker, or at it; other replicas wait twice as long for the state */
-#define MARKER "[]"                      /* no events, for a pipeline whose wildcard matches the plain topic */
+#define WAIT_MS 5000u /* Timeout for the marker or the successor. Other replicas wait twice as long for the state. */
+#define MARKER "[]" /* An empty batch is harmless to pipelines whose wildcard matches the fallback topic. */
 
-/* The marker's second topic, for brokers that let no client publish on one that begins with $, as ejabberd. */
+/* Returns the marker topic for brokers such as ejabberd, which forbid publishing to topics that start with $. */
 static const char *plain_topic(const struct cut *cut)
 {
     return cut->topic + (cut->topic[0] == '$');
 }
 
-/* ---- making ---- */
-/* Two connections have no order between them. */
+/* ---- Setup ---- */
+/* Finds the only source channel, or returns the reason that no barrier is possible. Messages on different connections
+ * have no defined order. */
 static const char *find_lane(struct instance *instance, struct lane **out)
 {
     struct lane *found = NULL;
     for (uint32_t i = 0; i < instance->lanes_count; i++) {
         struct lane *lane = &instance->lanes[i];
         if (lane->filters_count == 0) continue;
-        if (found != NULL) return "its inputs come by several connections";
+        if (found != NULL) return "the pipeline reads from more than one connection";
         found = lane;
     }
-    if (found == NULL) return "it has no inputs from a broker";
-    if (found->class->acks_early) return "its connector has `client: paho`";
+    if (found == NULL) return "the pipeline has no broker input";
+    if (found->class->acks_early) return "the input connector uses `client: paho`";
     for (uint32_t i = 0; i < found->filters_count; i++) {
-        if (found->filters[i].qos == 0 || !found->is_kept) return "its inputs have `qos: 0`, or `clean: true`";
-        if (text_starts_with(text_of(found->filters[i].filter), "$share/")) return "its inputs have a `share`";
+        if (found->filters[i].qos == 0 || !found->is_kept) return "an input uses `qos: 0` or `clean: true`";
+        if (text_starts_with(text_of(found->filters[i].filter), "$share/")) return "an input uses a shared subscription (`share`)";
     }
     *out = found;
     return NULL;
@@ -37,7 +39,7 @@ const char *cut_make(struct instance *instance, const struct run_cut *order)
     struct cut *cut = &instance->cut;
     struct lane *lane = NULL;
     if (order->phase == RUN_CUT_NONE || instance->partition_key == NULL) return NULL;
-    const char *lack = instance->has_memory ? find_lane(instance, &lane) : "it remembers nothing";
+    const char *lack = instance->has_memory ? find_lane(instance, &lane) : "the pipeline is stateless";
     if (lack != NULL) return lack;
     *cut = (struct cut){ .phase = order->phase, .id = order->id, .from = order->from, .to = order->to, .topic = mem_strdup(order->topic),
                          .urls = mem_strdup(order->urls == NULL ? "" : order->urls), .last_input = CUT_NO_INPUT };
@@ -57,7 +59,7 @@ void cut_free(struct cut *cut)
     text_builder_free(&cut->forgotten);
 }
 
-/* ---- waiting: for the marker, or at it for the successor ---- */
+/* ---- Waiting for the marker and the successor ---- */
 static struct lane *marked_lane(const struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->lanes_count; i++)
@@ -75,13 +77,13 @@ static void wait_for(struct instance *instance, uint64_t ms)
     instance->cut.until_ms = uv_now(&instance->thread->loop) + ms;
     instance_arm_timer(instance);
 }
-/* The plain topic goes first: a broker that allows the other one alone is as good. */
+/* The fallback filter is removed first, because the $ topic alone is sufficient. */
 bool cut_on_refused(struct lane *lane)
 {
     struct cut *cut = &lane->instance->cut;
     if (!lane->has_marker || lane->filters_count == 0) return false;
     free(lane->filters[--lane->filters_count].filter);
-    if (cut->plain == CUT_PLAIN_NONE) give_up(lane, "the broker refuses a subscription to " RUN_CUT_TOPICS "#: allow it");
+    if (cut->plain == CUT_PLAIN_NONE) give_up(lane, "the broker refused a subscription to " RUN_CUT_TOPICS "#; allow it in the broker's ACL");
     cut->plain = CUT_PLAIN_NONE;
     return true;
 }
@@ -94,7 +96,7 @@ static bool is_plain_topic(const struct cut *cut, struct text topic)
 {
     return cut->topic != NULL && text_is(topic, plain_topic(cut));
 }
-/* The second one is published by the timer: a refusal may come in the midst of a publication. */
+/* The timer publishes the fallback marker, because this callback may run inside a publish call. */
 bool cut_on_marker_refused(struct lane *lane, struct text topic, const char *reason)
 {
     struct cut *cut = &lane->instance->cut;
@@ -123,7 +125,7 @@ void cut_on_time(struct instance *instance)
     cut->until_ms = 0;
     if (!cut->is_due) {
         if (lane == NULL) return;
-        give_up(lane, "it was at the marker, and no coordinator told it to go on");
+        give_up(lane, "the replica timed out at the rescale marker while waiting for a coordinator");
         lane_on_room(lane);
         return;
     }
@@ -134,18 +136,18 @@ void cut_on_time(struct instance *instance)
         return;
     }
     if (lane != NULL && !cut->is_reached)
-        give_up(lane, "the marker did not come in time: let a backlog drain first, and allow " RUN_CUT_TOPICS "# at the broker");
+        give_up(lane, "the rescale marker did not arrive in time; let any backlog drain first, and allow " RUN_CUT_TOPICS "# at the broker");
     instance->is_handed_over = true;
     instance_close(instance, CONNECTION_KEEP_SESSION);
 }
 
-/* ---- messages ---- */
+/* ---- Messages ---- */
 static void reach(struct lane *lane)
 {
     struct instance *instance = lane->instance;
     instance->cut.is_reached = true;
     for (uint32_t i = 0; i < instance->lanes_count; i++)
-        if (instance->lanes[i].is_former && !instance->lanes[i].is_drained) give_up(lane, "inputs still waited in the broker session of an earlier version");
+        if (instance->lanes[i].is_former && !instance->lanes[i].is_drained) give_up(lane, "the broker session of an earlier version still had unprocessed inputs");
     if (instance->cut.is_due || instance->cut.is_reached) wait_for(instance, instance->cut.is_due ? 0 : WAIT_MS);
 }
 const struct connection_message *cut_look(struct lane *lane, const struct connection_message *message, struct connection_message *room)
@@ -159,7 +161,8 @@ const struct connection_message *cut_look(struct lane *lane, const struct connec
     }
     if (lane->has_marker && !message->is_retained) cut->last_input = bytes_hash(BYTES_HASH_SEED, message->payload.data, message->payload.length) | 2;
     if (message->subscription == instance->shared_among) return message;
-    /* It was published before this replica subscribed with its number of now. Without a cut nobody knows where the others stopped: better twice than never. */
+    /* The message was published before this replica subscribed with the current replica count. Without a completed
+     * barrier, it is unknown where the other replicas stopped, so prefer a duplicate to a loss. */
     *room = *message;
     if (cut->made_to != 0) room->subscription = instance->shared_among;
     else if (cut->phase >= RUN_CUT_NOW && message->subscription == cut->from) room->subscription = PIPELINE_EITHER(cut->from, cut->to);

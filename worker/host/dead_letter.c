@@ -1,6 +1,6 @@
-/* Dead letters: what becomes of an input that cannot be decoded, and of an output that is given up. Each is counted, shown in the log (one
- * line a second and pipeline: a flood of bad input must not become a flood of log), and sent as a dead letter if there is a place for it.
- * Base64 keeps any payload intact inside JSON. */
+/* Handles undecodable inputs and refused outputs. Each one is counted and, if a destination is configured, published as
+ * a dead letter with a Base64-encoded payload. Logging is limited to one line per second and pipeline, so that bad
+ * input cannot flood the log. */
 #include "worker/host/dead_letter.h"
 
 #include <inttypes.h>
@@ -45,7 +45,7 @@ void dead_letter_append_sample(struct text_builder *out, struct bytes payload, s
     text_append_char(out, '"');
 }
 
-/* ---- inputs that cannot be decoded --------------------------------------------------------------------------------------- */
+/* ---- Undecodable inputs ---- */
 #define SHOWN_TOPIC_BYTES 128
 static void show_topic(char shown[SHOWN_TOPIC_BYTES], struct text topic)
 {
@@ -55,7 +55,7 @@ static void show_topic(char shown[SHOWN_TOPIC_BYTES], struct text topic)
 }
 static void dead_letter_sample(struct instance *instance, const char *reason, struct text topic, struct bytes payload, uint64_t now_ms)
 {
-    if (instance->following != NULL) return;             /* the one that runs says it */
+    if (instance->following != NULL) return; /* Only the primary logs. */
     if (instance->last_sample_ms != 0 && now_ms - instance->last_sample_ms < SAMPLE_EVERY_MS) {
         instance->samples_skipped++;
         return;
@@ -73,7 +73,7 @@ void instance_dead_letter(struct instance *instance, uint32_t connector, struct 
 {
     const struct dead_letter_target *target = &instance->dead_letters[connector];
     dead_letter_sample(instance, result->reason, topic, result->rejected, now_ms);
-    if (result->dead_letter_topic.length > 0)      /* the program's own: the payload as it came */
+    if (result->dead_letter_topic.length > 0) /* A dead-letter topic set in the program receives the raw payload. */
         instance_publish(instance, instance->lane_of_connector[result->dead_letter_connector],
                          &(struct connection_publication){ .topic = result->dead_letter_topic, .payload = result->rejected, .qos = 1 });
     if (target->lane == PROGRAM_NONE) return;
@@ -86,7 +86,7 @@ void instance_dead_letter(struct instance *instance, uint32_t connector, struct 
                                                        .payload = bytes_of(instance->scratch.data, instance->scratch.length) });
 }
 
-/* ---- outputs that are given up ------------------------------------------------------------------------------------------- */
+/* ---- Refused outputs ---- */
 void lane_say_refused(const struct lane *lane, struct text topic, const char *reason)
 {
     struct instance *instance = lane->instance;
@@ -117,11 +117,12 @@ void lane_on_refused(void *self, const struct connection_publication *publicatio
     struct instance *instance = lane->instance;
     const struct dead_letter_target *target = lane->outputs_dead_letter;
     bool is_of_letter = is_letter(lane, publication), is_lost = target == NULL || is_of_letter;
-    if (cut_on_marker_refused(lane, publication->topic, reason)) return;       /* a marker is no output */
+    /* A rescale marker does not count as an output. */
+    if (cut_on_marker_refused(lane, publication->topic, reason)) return;
     lane_say_refused(lane, publication->topic, reason);
     instance->outputs_refused += !is_of_letter;
     instance->refused_lost += is_lost;
-    if (is_lost) return;                           /* no letters about letters */
+    if (is_lost) return; /* A refused dead letter never produces another dead letter. */
     dead_letter_append(&lane->letters, &(struct dead_letter){ .reason = "output_refused", .cause = reason, .connector = lane->name,
                                                               .topic = publication->topic, .pipeline = instance->label,
                                                               .worker = instance->worker_id, .at_wall_ms = clock_wall_ms(),
@@ -129,7 +130,8 @@ void lane_on_refused(void *self, const struct connection_publication *publicatio
     text_append_char(&lane->letters, '\n');
     instance->has_letters = true;
 }
-/* Apart from lane_on_refused, which may come in the midst of a publication. Who waits for an output waits for its letter. */
+/* Publishes the channel's queued dead letters. channel_on_refused cannot do this, because it may run inside a publish
+ * call. Inputs that were waiting for a refused output now also wait for its dead letter. */
 static void lane_send_letters(struct lane *lane)
 {
     struct instance *instance = lane->instance;
@@ -156,5 +158,5 @@ void lane_on_reduced(void *self, struct text topic, const char *lack)
     show_topic(shown_topic, topic);
     atomic_store_explicit(&lane->outputs_lack, lack, memory_order_relaxed);
     log_event(EVENT_OUTPUT_REDUCED, "pipeline=%s connector=%s topic=%s lack=%s remedy=%s", log_quote(lane->instance->label), lane->name,
-              log_quote(shown_topic), log_quote(lack), log_quote("allow it at the broker, or ask for less in .to"));
+              log_quote(shown_topic), log_quote(lack), log_quote("enable the feature at the broker, or lower qos or disable retain in .to"));
 }

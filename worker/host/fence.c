@@ -1,3 +1,4 @@
+/* Sets, clears and checks fence marks in the broker session. fence.h describes the protocol. */
 #include "worker/host/fence.h"
 
 #include <inttypes.h>
@@ -8,14 +9,16 @@
 #include "worker/host/standby.h"
 
 #define MARKS 8u
-#define HANG_UPS_MAX 2u                  /* one may be chance */
+#define HANG_UPS_MAX 2u /* A single disconnect may be a coincidence. */
 #define TOPIC "$perun/alone/"
-#define GIVE_RIGHT "let the pipeline subscribe to " TOPIC "+ at the broker"
-/* Behind the marks: one that is set and found, and one that is not set and not found. Some brokers find whatever is asked for. */
+#define GIVE_RIGHT "allow the pipeline to subscribe to " TOPIC "+ at the broker"
+/* The marks, followed by two control topics. The broker must report the first control as found and the second as
+ * missing. Some brokers report every filter as found. */
 static const char *const topics[] = { TOPIC "1", TOPIC "2", TOPIC "3", TOPIC "4", TOPIC "5", TOPIC "6", TOPIC "7", TOPIC "8", TOPIC "yes", TOPIC "no" };
-_Static_assert(ARRAY_COUNT(topics) == MARKS + 2, "the marks and the two for the proof");
+_Static_assert(ARRAY_COUNT(topics) == MARKS + 2, "topics must contain the marks and two control topics");
 
-/* The first one with a kept session: the same for each instance of a program. NULL: there is none, or a connection could not be kept quiet. */
+/* Returns the first channel with a persistent session, which is the same for every instance of a program. Returns NULL
+ * if there is none, or if any source channel cannot be muted. */
 static struct lane *lane_of(const struct instance *instance)
 {
     struct lane *first = NULL;
@@ -44,7 +47,7 @@ static bool ask(struct lane *lane, enum fence_question question, const struct co
     return is_asked;
 }
 
-/* ---- who runs it ------------------------------------------------------------------------------------------------------------ */
+/* ---- Primary ---- */
 static void refuse(struct instance *instance, const char *cause, const char *remedy)
 {
     instance->fence.is_refused = true;
@@ -55,11 +58,11 @@ void fence_clear(struct instance *instance)
 {
     struct lane *lane = lane_of(instance);
     if (lane == NULL && !instance->fence.is_refused)
-        refuse(instance, "it has no broker session that could keep one", "qos 1 on .from, and on connectors neither clean nor another client");
+        refuse(instance, "the pipeline has no persistent broker session that can store a fence", "set qos: 1 on .from, and remove the clean and client parameters from the connectors");
     if (!can_ask(instance, lane) || lane->connection->is_muted || instance->fence.is_clear) return;
     struct connection_marks marks = { .added = &topics[MARKS], .added_count = 1, .removed = topics, .removed_count = MARKS + 2 };
     if (ask(lane, FENCE_CLEARING, &marks)) return;
-    refuse(instance, "MQTT 3.1.1 cannot tell what a session holds", "a broker and a connector of MQTT 5");
+    refuse(instance, "MQTT 3.1.1 does not report which subscriptions exist", "use MQTT 5 for the broker and the connector");
 }
 static void on_cleared(struct instance *instance, const char *refusal, uint32_t found)
 {
@@ -67,7 +70,7 @@ static void on_cleared(struct instance *instance, const char *refusal, uint32_t 
     if (refusal != NULL) {
         refuse(instance, refusal, GIVE_RIGHT);
     } else if (!are_controls_right(found, MARKS)) {
-        refuse(instance, "the broker does not tell what a session holds", "three coordinators or more, so that one is there");
+        refuse(instance, "the broker does not report which subscriptions exist", "run at least three coordinators, so that one is available to replace a lost standby");
     } else {
         instance->fence.is_clear = true;
         standby_on_fence_clear(instance);
@@ -83,7 +86,8 @@ static bool set(struct instance *instance)
     instance->fence.is_clear = false;
     return can_ask(instance, lane) && ask(lane, FENCE_SETTING, &(struct connection_marks){ .added = topics, .added_count = MARKS });
 }
-/* Not on a connection that came about since the standby last answered: that one may have had the session meanwhile, and has looked. */
+/* Fencing is unsafe on a connection made after the standby's last response. The standby may have acquired the session
+ * in between and already passed its check. */
 bool fence_set(struct instance *instance)
 {
     return instance->fence.is_clear && set(instance);
@@ -98,7 +102,7 @@ static void on_set(struct instance *instance, const char *refusal)
     else standby_on_fenced(instance);
 }
 
-/* ---- who goes on from a standby's state -------------------------------------------------------------------------------------- */
+/* ---- Takeover from a standby's state ---- */
 bool fence_take_unread(struct fence *fence, uint64_t number)
 {
     if (number > MARKS + 1) return false;
@@ -127,7 +131,7 @@ static void give_up(struct instance *instance, const char *cause)
     if (instance->state_dir != NULL) journal_remove(instance->state_dir, instance->pipeline_id);
     instance_report_kind(instance, REPORT_STALE);
 }
-/* An update may have left it without the session in which it could look. */
+/* Skips the check if an update removed the session that stores the marks. */
 void fence_open(struct instance *instance)
 {
     if (fence_is_unread(&instance->fence) && lane_of(instance) == NULL) go_on(instance);
@@ -136,10 +140,11 @@ static bool look(struct lane *lane)
 {
     struct instance *instance = lane->instance;
     if (instance->fence.unread == 1) {
-        give_up(instance, "the broker never answered whether it has");
+        give_up(instance, "the broker did not respond to any fence check");
         return true;
     }
-    note_unread(instance, instance->fence.unread - 1);   /* first: this process may die with the answer */
+    /* Journal the attempt first, because a crash could lose the response after the mark is consumed. */
+    note_unread(instance, instance->fence.unread - 1);
     /* A restarted mosquitto reports every filter under $perun as found until a client subscribes there. Subscribing
      * to the first control topic ends that, and the two control results show whether the response can be trusted. */
     const char *const removed[] = { topics[instance->fence.unread - 1], topics[MARKS], topics[MARKS + 1] };
@@ -147,17 +152,17 @@ static bool look(struct lane *lane)
                                       .removed = removed, .removed_count = ARRAY_COUNT(removed) };
     return ask(lane, FENCE_LOOKING, &marks);
 }
-/* While it closes the next instance looks again. */
+/* Handles the result of a check. A closing instance ignores the result, and its successor checks again. */
 static void on_looked(struct instance *instance, const char *refusal, uint32_t found)
 {
     if (instance->is_closing) return;
     if (refusal != NULL) give_up(instance, refusal);
     else if (!are_controls_right(found, 1)) give_up(instance, "the broker does not report which subscriptions exist");
-    else if ((found & 1) != 0) give_up(instance, "its fence is at the broker");
+    else if ((found & 1) != 0) give_up(instance, "the previous primary set a fence at the broker");
     else go_on(instance);
 }
 
-/* ---- what connections say ---------------------------------------------------------------------------------------------------- */
+/* ---- Connection callbacks ---- */
 bool fence_on_connected(struct lane *lane)
 {
     const struct fence *fence = &lane->instance->fence;
@@ -180,8 +185,8 @@ void fence_on_ended(struct lane *lane)
     struct fence *fence = &lane->instance->fence;
     if (lane != lane_of(lane->instance)) return;
     if (fence->asked == FENCE_CLEARING && ++fence->hang_ups == HANG_UPS_MAX)
-        refuse(lane->instance, "twice the connection ended before the broker answered",
-               GIVE_RIGHT "; if that was only away, perun migrate lets the pipeline try again");
+        refuse(lane->instance, "the connection ended twice before the broker responded",
+               GIVE_RIGHT "; if the cause was a broker outage, run perun migrate to retry");
     fence->asked = FENCE_NONE;
     fence->is_clear = false;
 }

@@ -1,9 +1,14 @@
-/* The broker as the arbiter between a worker and its standby, when the coordinators are not asked (docs/adr/0013).
+/* Uses the broker session to arbitrate between a primary and its standby without the coordinators (docs/adr/0013).
  *
- * Who has lost its standby sets marks in the broker session, and goes on alone when the broker has answered. A standby that is given the pipeline
- * takes that session, so that nobody else can set any, and looks for them before it does anything: if they are there, its copy is stale.
- * A mark is a subscription, and looking is unsubscribing: the broker says whether there was one. An answer may get lost, and the mark with it: so there are
- * several, and each look uses another one. Data thread. */
+ * A primary that loses its standby sets marks in the broker session, and continues once the broker confirms them. A
+ * standby that takes over first acquires the session, which prevents further marks, and then checks for marks. If they
+ * exist, its state is stale.
+ *
+ * A mark is a subscription. It is checked by unsubscribing, because UNSUBACK reports whether the subscription existed.
+ * A check consumes the mark even if the response is lost, so there are several marks and each attempt uses a different
+ * one.
+ *
+ * Data thread only. */
 #pragma once
 
 #include <stdbool.h>
@@ -13,35 +18,41 @@ struct instance;
 struct lane;
 
 enum fence_question { FENCE_NONE, FENCE_CLEARING, FENCE_SETTING, FENCE_LOOKING };
-struct fence {                           /* zeroed: there is none */
-    uint32_t unread;                     /* part of what is remembered. 0: the state is the newest; else it is a standby's, with one look less than that left */
+struct fence { /* A zeroed struct means that no fence is in use. */
+    /* 0 if the state is known to be current. Otherwise the state comes from a standby, and this is the number of
+     * remaining check attempts plus 1. Included in snapshots. */
+    uint32_t unread;
     bool is_stale;
-    enum fence_question asked;           /* the broker's answer is due */
-    bool is_clear;                       /* on this connection: no mark is set, and the broker has shown that it keeps them */
+    enum fence_question asked; /* The request that awaits the broker's response. */
+    bool is_clear; /* On the current connection, no mark is set and the broker has proved that it supports marks. */
     bool is_refused;
-    uint32_t hang_ups;                   /* in a row, instead of an answer to clearing */
+    uint32_t hang_ups; /* Consecutive disconnects during a clear request. */
 };
 
-/* ---- who runs it ---- */
-/* Only when a standby has answered since the connections came about: one that had taken over would not have, and may have set marks of its own.
- * standby_on_fence_clear follows, if the broker can do it. */
+/* ---- Primary ---- */
+/* Removes old marks and tests whether the broker supports fencing. Calls primary_on_fence_clear on success. Call this
+ * only if the standby has responded since the channels connected. Otherwise the standby may have taken over and set its
+ * own marks. */
 void fence_clear(struct instance *instance);
-/* What a standby must know before a fence counts for it: the number of an INPUT_FENCE. */
+/* Returns the number for the INPUT_FENCE record that a standby must acknowledge before it can be fenced. */
 uint64_t fence_unread_at_first(void);
-/* False: it cannot be done now. Else standby_on_fenced follows, if the broker does it. */
+/* Sets the marks and calls primary_on_fenced when the broker confirms them. Returns false if they cannot be set now. */
 bool fence_set(struct instance *instance);
-/* It goes on whatever the broker says: a standby that comes later shall know, at least. */
+/* Tries to set the marks when the primary continues regardless of the result, so that the standby can later detect its
+ * stale state. */
 void fence_set_unasked(struct instance *instance);
 
-/* ---- who goes on from a standby's state ---- */
-bool fence_take_unread(struct fence *fence, uint64_t number);        /* false: no such number */
-static inline bool fence_is_unread(const struct fence *fence)        /* it takes no input, and writes nothing */
+/* ---- Takeover from a standby's state ---- */
+/* Restores fence.unchecked. Returns false if `number` is out of range. */
+bool fence_take_unread(struct fence *fence, uint64_t number);
+static inline bool fence_is_unread(const struct fence *fence) /* While true, no input or output is allowed. */
 {
     return fence->unread > 0;
 }
-void fence_open(struct instance *instance);              /* once its lanes are */
+void fence_open(struct instance *instance); /* Call after opening the channels. */
 
-/* ---- what connections say ---- */
-bool fence_on_connected(struct lane *lane);              /* false: this connection cannot look, another one must be made */
+/* ---- Connection callbacks ---- */
+/* Starts the check if one is needed. Returns false if this connection does not support marks and must be replaced. */
+bool fence_on_connected(struct lane *lane);
 void fence_on_marked(void *self, const char *refusal, uint32_t found);
 void fence_on_ended(struct lane *lane);

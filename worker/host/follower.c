@@ -1,3 +1,4 @@
+/* Applies replicated records on a standby, and writes the snapshots that initialize a standby. */
 #include "worker/host/follower.h"
 
 #include <inttypes.h>
@@ -7,21 +8,21 @@
 #include "worker/host/journal.h"
 #include "worker/host/standby.h"
 
-struct kept {                            /* outputs by one lane, the oldest first, as in instance.owed */
+struct kept { /* One channel's outputs, oldest first, in the format of pending_output_write. */
     struct bytes_buffer outputs;
     size_t from;
-    uint64_t unreleased_from;            /* as told last */
+    uint64_t unreleased_from; /* The last value received from the primary. */
 };
 struct following {
-    struct bytes_buffer in;              /* begin of a record */
+    struct bytes_buffer in; /* An incomplete record. */
     uint64_t known;
-    struct kept *kept;                   /* by lane */
+    struct kept *kept; /* Indexed by channel. */
     bool has_journal, has_diverged;
 };
 
 void instance_start_following(struct instance *instance)
 {
-    journal_close(instance);             /* of the last connection */
+    journal_close(instance); /* Close the journal of the previous replication connection. */
     following_free(instance->following, instance->lanes_count);
     instance->following = mem_zalloc(sizeof *instance->following);
     instance->following->kept = mem_zalloc_array(instance->lanes_count, sizeof *instance->following->kept);
@@ -38,8 +39,8 @@ bool following_is_in_record(const struct instance *instance)
 const char *following_lack(const struct instance *instance)
 {
     const struct following *following = instance->following;
-    if (following == NULL || following->known == 0) return "its standby had no copy yet";
-    return following->has_diverged ? "its standby had come to other results" : NULL;
+    if (following == NULL || following->known == 0) return "the standby had not received a snapshot yet";
+    return following->has_diverged ? "the standby had diverged from the primary" : NULL;
 }
 void following_free(struct following *following, uint32_t lanes_count)
 {
@@ -58,7 +59,8 @@ struct bytes following_kept(const struct instance *instance, uint32_t lane)
     const struct kept *kept = &instance->following->kept[lane];
     return bytes_of(kept->outputs.data + kept->from, kept->outputs.length - kept->from);
 }
-/* Not of a journal, which may be old. And only the look for a fence shows that the other one has not gone on alone. */
+/* The value is reliable only for a live standby that will check the fence. A journal may be outdated, and only the
+ * fence check proves that the primary did not continue alone. */
 uint64_t following_unreleased_from(const struct instance *instance, uint32_t lane)
 {
     const struct following *following = instance->following;
@@ -84,7 +86,7 @@ static void each_kept(const struct instance *instance, uint32_t lane, void (*fn)
     struct connection_publication publication;
     for (struct bytes left = following_kept(instance, lane); owed_read(&left, &connector, &publication);) fn(arg, &publication);
 }
-/* Equal for equal programs. */
+/* Returns a hash that identifies the program. */
 static uint64_t program_id(const struct instance *instance)
 {
     uint64_t id = BYTES_HASH_SEED;
@@ -96,19 +98,20 @@ static int take_state(struct instance *instance, const struct input_record *reco
 {
     OWNED(text_builder) forgotten = { 0 };
     if (record->number != program_id(instance)) {
-        text_append_cstr(why, "the other worker runs another program");
+        text_append_cstr(why, "the state belongs to a different program");
         return ERR_CONFLICT;
     }
     int rc = instance_read_memory(instance, record->payload, &forgotten);
     if (rc != 0) text_append_cstr(why, "the state cannot be read");
     return rc;
 }
-/* Not of a journal: that begins anew with another hash, and a later version may write its results otherwise. */
+/* Compares the output hashes. Journal replay skips the check, because a journal can start at any hash and a later perun
+ * version may format outputs differently. */
 static int take_hash(const struct instance *instance, const struct input_record *record, struct text_builder *why)
 {
     if (!instance->following->has_journal || record->number == instance->outputs_hash) return 0;
     instance->following->has_diverged = true;
-    text_append_format(why, "its results differ before record %" PRIu64, instance->following->known + 1);
+    text_append_format(why, "the standby's outputs differ from the primary's before record %" PRIu64, instance->following->known + 1);
     return ERR_STALE;
 }
 static int take_record(struct instance *instance, const struct input_record *record, struct text_builder *why)
@@ -158,7 +161,7 @@ int instance_follow(struct instance *instance, struct bytes bytes, uint64_t *kno
     else bytes_buffer_append(&following->in, rest.data, rest.length);
     *known = following->known;
     if (rc == 0 && found == INPUT_BROKEN) rc = ERR_PROTOCOL;
-    if (rc != 0 && why->length == 0) text_append_cstr(why, "it is told something else than inputs");
+    if (rc != 0 && why->length == 0) text_append_cstr(why, "invalid replication record");
     return rc;
 }
 static void publish(void *arg, const struct connection_publication *publication)
@@ -176,7 +179,7 @@ void instance_stop_following(struct instance *instance)
     pipeline_reset_counters(instance->pipeline);
 }
 
-/* ---- of the one that runs -------------------------------------------------------------------------------------------------- */
+/* ---- Writing snapshots ---- */
 static void write_state(const struct instance *instance, void (*take)(void *arg, const struct input_record *record), void *arg)
 {
     OWNED(bytes_buffer) state = { 0 };

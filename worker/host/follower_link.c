@@ -1,3 +1,4 @@
+/* Receives records from the primary and acknowledges them. */
 #include "worker/host/follower_link.h"
 
 #include <inttypes.h>
@@ -11,13 +12,13 @@
 
 struct follower_link {
     struct instance *instance;
-    struct tcp_link *tcp;                /* NULL: there is none. What the engine knows stays: it may be given the pipeline for that */
-    struct bytes_buffer first;           /* what has come, until the state is all there */
+    struct tcp_link *tcp; /* NULL while disconnected. The engine keeps its state for a possible takeover. */
+    struct bytes_buffer first; /* Buffers received data until the snapshot record is complete. */
     uint64_t known;
     int rc;
-    bool is_deaf;                        /* instance.deaf_link */
+    bool is_deaf; /* See instance.lingering_link. */
     struct text_builder why;
-    /* while another thread has the instance */
+    /* Used while the thread pool loads a snapshot into the instance. */
     bool is_reading;
     uv_work_t work;
     struct journal_file *journal;
@@ -53,7 +54,7 @@ static void answer(struct follower_link *link)
     drop(link);
 }
 
-/* ---- a large state: the other pipelines of this thread go on while it is read, and written to the disk ---- */
+/* ---- Loading and journaling a large snapshot on the thread pool ---- */
 static void on_read(uv_work_t *work)
 {
     struct follower_link *link = container_of(work, struct follower_link, work);
@@ -104,7 +105,7 @@ static void take_first(struct follower_link *link, struct bytes bytes)
     answer(link);
 }
 
-/* ---- the connection ---- */
+/* ---- Connection ---- */
 static void on_bytes(void *self, struct bytes bytes)
 {
     struct follower_link *link = self;
@@ -138,7 +139,7 @@ void follower_link_accept(struct follower_link *link, struct http_tunnel tunnel)
 {
     static const char welcome[] = HTTP_TUNNEL_ANSWER(HOST_FOLLOW_PROTOCOL);
     drop(link);
-    if (link->is_reading || tunnel.fd < 0) {             /* the other end dials again */
+    if (link->is_reading || tunnel.fd < 0) { /* Reject the tunnel. The primary will reconnect. */
         http_tunnel_close(tunnel);
         return;
     }

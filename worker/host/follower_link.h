@@ -1,5 +1,6 @@
-/* The end of the link that a standby has (docs/adr/0013): records come in, its engine takes them (follower.h), and it answers how many it has.
- * All on the data thread, so an answer costs one wake, one read and one write. Only a large state is read by another thread. */
+/* The standby's end of the replication connection (docs/adr/0013). It applies incoming records (see standby.h) and
+ * responds with the number applied. It runs on the data thread, so an acknowledgement costs one wake-up, one read and
+ * one write. Only large snapshots are loaded on the thread pool. */
 #pragma once
 
 #include "common/net/http_tunnel.h"
@@ -7,11 +8,15 @@
 
 struct follower_link;
 
-/* The caller owns it. `instance` is borrowed until follower_link_close is done. Any thread. */
+/* Creates a link that the caller owns. Borrows `instance` until standby_link_close completes. May be called on any
+ * thread. */
 struct follower_link *follower_link_new(struct instance *instance);
-/* Takes the tunnel, in place of the one that it had: all begins anew, with a state. */
+/* Takes ownership of the tunnel and replaces the previous one. Replication restarts with a snapshot. */
 void follower_link_accept(struct follower_link *link, struct http_tunnel tunnel);
-/* Nothing is answered from now on. When done runs, now or later, the link is no longer the caller's and nobody uses the instance.
- * takes_over: the other end, if it lives, would set its fence when the link ends, and be faster. So the link stays, deaf, until follower_link_drop_deaf. */
+/* Stops acknowledging records and releases the link. `done` runs, possibly before this function returns, when the
+ * instance is no longer in use.
+ *
+ * With `takes_over`, the socket lingers until standby_link_drop_lingering and its data is ignored. Closing it earlier
+ * would make a live primary set its fence before the takeover completes. */
 void follower_link_close(struct follower_link *link, bool takes_over, void (*done)(void *arg), void *arg);
-void follower_link_drop_deaf(struct instance *instance);             /* no effect if it has none */
+void follower_link_drop_deaf(struct instance *instance); /* Does nothing if there is no lingering link. */

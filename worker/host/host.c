@@ -1,5 +1,5 @@
-/* The host's life and that of its entries: start, replace, stop, close. An entry has at most one instance
- * on a data thread; its successor waits until that one has closed its connections, because both would use one MQTT client id. */
+/* The lifecycle of the host and its pipeline slots. A slot has at most one open instance. Its successor waits until the
+ * old connections are closed, because both instances use the same MQTT client id. */
 
 #include "common/base/clock.h"
 #include "common/base/limits.h"
@@ -8,7 +8,7 @@
 #include "worker/host/host_internal.h"
 #include "worker/host/journal.h"
 
-/* ---- opening ------------------------------------------------------------------------------------------------------------- */
+/* ---- Opening ---- */
 static void entry_free(struct entry *entry)
 {
     entry_metrics_drop(entry);
@@ -78,7 +78,7 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
     return 0;
 }
 
-/* ---- tasks for data threads ---------------------------------------------------------------------------------------------- */
+/* ---- Tasks for data threads ---- */
 struct instance_task {
     struct thread_task task;
     struct instance *instance;
@@ -112,7 +112,7 @@ static void close_forgetting(struct instance *instance)
     instance_close(instance, CONNECTION_FORGET_SESSION);
 }
 
-/* ---- entries ------------------------------------------------------------------------------------------------------------- */
+/* ---- Pipeline slots ---- */
 struct entry *host_entry(const struct host *host, const char *pipeline_id)
 {
     return map_get_cstr(&host->entries, pipeline_id);
@@ -134,7 +134,8 @@ static struct entry *entry_new(struct host *host, const char *pipeline_id)
     (void)map_put_cstr(&host->entries, pipeline_id, entry);
     return entry;
 }
-/* What has stopped is only a memory of its epoch. Pipelines come and go for as long as a worker lives: the newest are remembered. */
+/* Removes the slot from the list of stopped slots. That bounded list preserves the epochs of the most recently stopped
+ * pipelines. */
 static void entry_recall(struct entry *entry)
 {
     if (list_is_empty(&entry->stopped)) return;
@@ -164,7 +165,8 @@ static void entry_remember(struct entry *entry)
     entry->before = NULL;
     host_forget_oldest(entry->host);
 }
-/* The journal of a version that wrote one would be a state of the past. */
+/* Warns if a required state directory is missing. If this version writes no journal, removes the old journal, which
+ * would become stale. */
 static void entry_look_at_disk(const struct entry *entry, const struct instance *instance)
 {
     if (instance->lacks_disk) log_event(EVENT_STATE_NO_DISK, "pipeline=%s", log_quote(instance->label));
@@ -196,13 +198,13 @@ static void entry_open_next(struct entry *entry)
     if (entry->is_draining) instance_post(instance, instance_drain);
     entry_refresh_state(entry);
 }
-/* `next` is made and nothing of this entry is connected. */
+/* Called when `next` is built and the slot has no open instance. */
 static void entry_next_is_ready(struct entry *entry)
 {
     if (entry->is_held) entry_prepare(entry);
     else entry_open_next(entry);
 }
-struct entry_task {                      /* on_state must not run inside a call of host.h */
+struct entry_task { /* Defers work, because on_state must not run inside a call to a host function. */
     struct thread_task task;
     struct entry *entry;
 };
@@ -250,7 +252,8 @@ void entry_replace_now(struct entry *entry)
     entry_stop_reaching(entry);
     entry_close_instance(entry, false);
 }
-/* When both are there: the successor is made, and what ran before is closed. Until then its data thread may change what it subscribes to. */
+/* Transfers the broker sessions once the successor is built and the previous instance is closed. An open instance could
+ * still change its subscriptions. */
 static void entry_inherit(struct entry *entry)
 {
     if (entry->before == NULL || entry->next == NULL) return;
@@ -296,7 +299,7 @@ void entry_on_made(struct entry *entry, const struct made *made)
     if (made->rc != 0) entry_set_state(entry, RUN_FAILED, made->why, NULL, false);
 }
 
-/* ---- starting and stopping ----------------------------------------------------------------------------------------------- */
+/* ---- Starting and stopping ---- */
 static void entry_take_spec(struct entry *entry, const struct run_assignment *spec)
 {
     const struct instance *last = entry->instance != NULL ? entry->instance : entry->before;
@@ -326,7 +329,7 @@ static void entry_take_spec(struct entry *entry, const struct run_assignment *sp
     entry->started_wall_ms = clock_wall_ms();
     mem_replace(&entry->error, NULL);
     entry_stop_reaching(entry);
-    entry_drop_next(entry);              /* overtaken before it was opened */
+    entry_drop_next(entry); /* Discard a successor that was superseded before it opened. */
 }
 int host_start(struct host *host, const struct run_assignment *spec)
 {
@@ -355,7 +358,7 @@ static void entry_stop(struct entry *entry, bool forget_session)
 {
     entry->is_stopped = true;
     entry->is_undeployed = forget_session;
-    entry->job = NULL;                   /* its result is dropped when it comes */
+    entry->job = NULL; /* The result of the pending build will be discarded. */
     entry_overtake_reading(entry);
     entry_stop_reaching(entry);
     entry_drop_next(entry);
@@ -365,7 +368,7 @@ static void entry_stop(struct entry *entry, bool forget_session)
 bool host_stop(struct host *host, const char *pipeline_id, uint64_t epoch, bool forget_session)
 {
     struct entry *entry = host_entry(host, pipeline_id);
-    if (entry == NULL) {                 /* remembered, so that a late start of that epoch is refused */
+    if (entry == NULL) { /* Record the epoch in order to reject a delayed start. */
         entry = entry_new(host, pipeline_id);
         entry->epoch = epoch;
         entry_remember(entry);
@@ -373,7 +376,8 @@ bool host_stop(struct host *host, const char *pipeline_id, uint64_t epoch, bool 
     }
     if (entry->epoch > epoch) return false;
     entry->epoch = epoch;
-    if (entry->is_stopped) return entry->instance != NULL;       /* still closing: it may not be said to have stopped before it has */
+    /* If the instance is still closing, the caller must wait for the RUN_STOPPED report. */
+    if (entry->is_stopped) return entry->instance != NULL;
     entry_stop(entry, forget_session);
     return true;
 }
@@ -400,7 +404,7 @@ void host_forget_epochs(struct host *host)
     }
 }
 
-/* ---- closing ------------------------------------------------------------------------------------------------------------- */
+/* ---- Closing ---- */
 static void on_savepoint_closed(struct host *host)
 {
     void (*done)(void *arg) = host->on_closed;

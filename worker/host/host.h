@@ -1,6 +1,8 @@
-/* The pipeline host: data threads (one libuv loop each), the pipelines pinned to them, and their connections. The control loop
- * owns the host and calls every function here; it meets the data threads only in mailboxes, so neither ever waits for the other.
- * Start, stop and confirm are level-triggered: repeating one, or sending an older epoch, changes nothing. */
+/* The pipeline host manages the data threads, the pipelines pinned to them, and their connections. The control loop
+ * owns the host and calls every function in this header. It communicates with the data threads through mailboxes, so
+ * neither side blocks the other.
+ *
+ * Start, stop and confirm are idempotent. A repeated call or a call with an older epoch has no effect. */
 #pragma once
 
 #include <stdbool.h>
@@ -21,92 +23,110 @@ struct json_writer;
 struct pipeline_operator;
 struct tls_files;
 
-/* What the worker knows of its coordinators; decides who may reconnect to a broker (architecture, section 3). */
+/* The worker's connection to the coordinators, which determines when a pipeline may reconnect to its broker. */
 enum host_link {
-    HOST_LINK_STANDALONE,     /* nobody else can own the pipelines: reconnect at will */
-    HOST_LINK_UP,             /* a coordinator answers: after its connection ended a pipeline waits for host_confirm */
-    HOST_LINK_DOWN,           /* none answers: one reconnect for each pipeline until the link is up again */
+    HOST_LINK_STANDALONE, /* No other worker can own the pipelines, so they reconnect freely. */
+    HOST_LINK_UP, /* A coordinator is available. A disconnected pipeline waits for host_confirm. */
+    HOST_LINK_DOWN, /* No coordinator is available. A pipeline reconnects only if its broker was unreachable. */
 };
 
-struct host_events {                     /* every callback runs on the control loop, never inside a call of this header */
+struct host_events { /* Callbacks run on the control loop, never inside a call to a host function. */
     void *self;
-    /* needs_confirm: the connection ended and the link is up. Ask a coordinator for the assignment and call host_confirm (or host_start with the
-     * same epoch) when it still is ours. Reported again when the link comes up. */
+    /* Reports a change of the run state. If needs_confirm is set, a broker connection ended. The receiver must then
+     * verify the assignment with a coordinator and call host_confirm, or host_start with the same epoch. The request is
+     * repeated when the coordinator link comes up. */
     void (*on_state)(void *self, const struct run_report *report, bool needs_confirm);
-    /* Get the state at `url`; host_take_state must follow, later. NULL: no state comes from elsewhere. */
+    /* Requests a pipeline's state from another worker. The receiver must call host_take_state asynchronously. May be
+     * NULL. */
     void (*fetch_state)(void *self, const char *pipeline_id, const struct run_origin *from);
 };
 
 struct host_options {
-    uint32_t threads;                    /* 0: 1 */
-    const char *worker_id;               /* copied; named in dead letters */
-    const char *workdir;                 /* copied; file connectors stay below it; NULL: "." */
-    const char *secrets_dir;             /* copied; where "file:NAME" in parameters of connectors is read; NULL, "": it is not */
-    const char *state_dir;               /* copied; what pipelines remember survives the process there; NULL: it does not */
-    bool is_state_synced;                /* it is on the disk before anything leaves: a power cut costs nothing */
-    enum host_link link;                 /* at first */
-    uint32_t silence_ms;                 /* a standby that answers nothing for so long is given up; 0: a second */
-    const struct vpl_files *files;       /* that programs may import, or NULL; borrowed, used on the thread pool */
-    const struct tls_files *peers;       /* for connections to other workers; borrowed until host_close is done; NULL: those of the system */
-    bool is_local;                       /* `perun run`: console and file sinks are allowed, client_id is used as it is */
-    struct metrics *metrics;             /* borrowed until host_close is done; NULL: no series */
-    struct host_events events;           /* borrowed until host_close is done */
+    uint32_t threads; /* Number of data threads. 0 means 1. */
+    const char *worker_id; /* Included in dead letters. Copied. */
+    const char *workdir; /* Base directory of file connectors, or NULL for ".". Copied. */
+    const char *secrets_dir; /* Directory for "file:NAME" parameters. NULL or "" disables them. Copied. */
+    const char *state_dir; /* Directory for journals. NULL disables them. Copied. */
+    bool is_state_synced; /* Sync the journal before sending outputs, so that a power failure loses no state. */
+    enum host_link link; /* Initial value. */
+    uint32_t silence_ms; /* A standby is considered lost after this long without a response. 0 means 1000. */
+    /* Files that programs may import, or NULL. Borrowed, and used on the thread pool. */
+    const struct vpl_files *files;
+    /* TLS files for connections to other workers, or NULL for the system defaults. Borrowed until host_close
+     * completes. */
+    const struct tls_files *peers;
+    bool is_local; /* Set by `perun run`. Allows console and file sinks, and uses client_id unchanged. */
+    struct metrics *metrics; /* Borrowed until host_close completes. NULL disables metrics. */
+    struct host_events events; /* Borrowed until host_close completes. */
 };
 
-/* The caller owns *out. The data threads run when this returns. */
+/* Creates a host and starts its data threads. The caller must release *out with host_close. */
 MUST_CHECK int host_open(struct host **out, uv_loop_t *control_loop, const struct host_options *options);
-/* Makes a pipeline and throws it away, without a report or a connection. The first one of a process waits a millisecond for the threads of
- * the pool and the pages of the compiler, and on a spare worker the first one is a failover. At most once. */
+/* Builds and discards a dummy pipeline to start the thread pool and page in the compiler. This saves about 1 ms on the
+ * first real pipeline, which on a spare worker is a failover. Call at most once. */
 void host_warm_up(struct host *host);
-/* Stops every pipeline (their broker sessions are kept), joins the threads and frees the host; then done runs on the loop. */
+/* Stops all pipelines, joins the threads, frees the host and then calls `done` on the control loop. Broker sessions are
+ * preserved. */
 void host_close(struct host *host, void (*done)(void *arg), void *arg);
 
-/* A higher epoch replaces what runs under this id; the same one confirms it (see host_confirm), also after host_stop of a lower
- * one; a lower one is ERR_STALE, as is an epoch that was stopped. Everything else is reported by on_state: a broken program as
- * RUN_FAILED with its first diagnostic. */
-MUST_CHECK int host_start(struct host *host, const struct run_assignment *assignment);        /* copies it */
-/* Stops the instance if its epoch is `epoch` or lower; RUN_STOPPED follows when its connections are closed and nothing more will
- * be published. forget_session: ends the broker session too (undeploy); else it is kept for the next owner (move). false: there is
- * nothing to stop, and no report will come. */
+/* Starts a pipeline. A higher epoch replaces the running instance, and the same epoch acts like host_confirm. Returns
+ * ERR_STALE for a lower or stopped epoch, ERR_TOO_BIG for an oversized program and ERR_CLOSED during shutdown. Other
+ * results arrive through on_state. A compile error is reported as RUN_FAILED with the first diagnostic. */
+MUST_CHECK int host_start(struct host *host, const struct run_assignment *assignment); /* Copies the assignment. */
+/* Stops the instance if its epoch is at most `epoch`. RUN_STOPPED is reported after its connections have closed. Set
+ * delete_session for an undeploy. Otherwise the broker session is preserved for the next owner. Returns false, and
+ * reports nothing, if there is nothing to stop. */
 bool host_stop(struct host *host, const char *pipeline_id, uint64_t epoch, bool forget_session);
-/* A coordinator has said that this epoch is ours: a pipeline that waits for that connects. */
+/* Records that a coordinator confirmed this worker as the owner of the epoch. A pipeline that was waiting for
+ * confirmation connects. */
 void host_confirm(struct host *host, const char *pipeline_id, uint64_t epoch);
-/* Gives up the subscriptions of this epoch and works off what its broker sessions still hold, through reconnects too; then the sessions
- * end and RUN_DRAINED follows instead of RUN_STOPPED. Repeating it changes nothing. */
+/* Unsubscribes and processes the messages left in the broker sessions, reconnecting if necessary. Then deletes the
+ * sessions and reports RUN_DRAINED. Idempotent. */
 void host_drain(struct host *host, const char *pipeline_id, uint64_t epoch);
-/* What is known of it by now, before host_confirm lets a held epoch go. */
-/* Bytes that are kept for the next owners of what has stopped here, and not given yet. */
+/* Returns the approximate number of savepoint bytes that other workers have yet to fetch, or 0 if no transfer is
+ * pending. */
 uint64_t host_states_left(const struct host *host);
+/* Updates the location of the pipeline's previous state. Call before host_confirm resumes a paused assignment. */
 void host_set_origin(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_origin *origin);
 void host_set_link(struct host *host, enum host_link link);
-/* Forgets all epochs seen (the cluster is another one). Running instances stay. */
+/* Resets the epochs of stopped pipelines after the worker joins a different cluster. Running instances are
+ * unaffected. */
 void host_forget_epochs(struct host *host);
 
-/* ---- states on their way to other workers ---- */
-/* The answer to fetch_state: takes *state, or `error` says why there is none. An empty state: nothing was remembered. */
+/* ---- State transfer between workers ---- */
+/* Completes fetch_state and takes ownership of *state. `error` is NULL on success. An empty buffer means that the
+ * pipeline had no state. */
 void host_take_state(struct host *host, const char *pipeline_id, struct bytes_buffer *state, const char *error);
 struct host_state_request {
-    uint64_t epoch;                      /* that ran here, or a later one that did */
-    uint64_t for_epoch;                  /* that goes on from it: once it has the last piece, no other gets any. 0: `epoch` is the id of a cut */
-    size_t from;                         /* offset */
+    uint64_t epoch; /* The oldest epoch whose state is acceptable. */
+    /* The epoch that resumes from the state. After it fetches the last chunk, other epochs are refused. If 0, `epoch`
+     * is the id of a rescale barrier. */
+    uint64_t for_epoch;
+    size_t from; /* Byte offset. */
 };
-struct host_state_piece {                /* borrowed until the next call into the host */
-    struct bytes bytes;                  /* at most LIMIT_STATE_PIECE_BYTES */
+struct host_state_piece { /* Valid until the next call into the host. */
+    struct bytes bytes; /* At most LIMIT_STATE_PIECE_BYTES. */
     size_t total;
 };
-/* ERR_BUSY: it still runs here, ask again. ERR_NOT_FOUND, ERR_CONFLICT (another epoch went on from it), ERR_TOO_BIG, ERR_INVALID (from). */
+/* Gets one chunk of a savepoint. Errors:
+ * - ERR_BUSY: the pipeline is still running here. Retry later.
+ * - ERR_NOT_FOUND: there is no matching savepoint.
+ * - ERR_CONFLICT: another epoch has resumed from the savepoint.
+ * - ERR_TOO_BIG: the state exceeded the size limit.
+ * - ERR_INVALID: the offset is out of range. */
 MUST_CHECK int host_give_state(struct host *host, const char *pipeline_id, const struct host_state_request *request, struct host_state_piece *out);
 
-/* ---- standbys (docs/adr/0013) ---- */
-/* Which worker follows what runs here at this epoch, or none. */
+/* ---- Standbys (docs/adr/0013) ---- */
+/* Sets or removes the standby of a pipeline that runs here at this epoch. */
 void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *standby);
-#define HOST_FOLLOW_PROTOCOL "perun-standby-3"           /* of the tunnel: another form of what is told gets another number */
-/* The worker that runs the pipeline wants `epoch`, a standby here, to follow. 0: the request is dead, and a tunnel now. ERR_NOT_FOUND; ERR_BUSY: it
- * is not ready yet. */
+/* The HTTP Upgrade token. Increment the number when the record format changes. */
+#define HOST_FOLLOW_PROTOCOL "perun-standby-3"
+/* Accepts a primary's replication connection for the local standby at `epoch`. On success, the request becomes a tunnel
+ * and must not be used again. Returns ERR_NOT_FOUND if there is no such standby and ERR_BUSY if it is not ready. */
 MUST_CHECK int host_follow(struct host *host, const char *pipeline_id, uint64_t epoch, struct http_request *request);
 
-/* ---- looking ---- */
-enum host_dead_letter {                  /* in the order of pipeline_reject_reasons */
+/* ---- Status and counters ---- */
+enum host_dead_letter { /* In the same order as pipeline_reject_reasons. */
     HOST_MALFORMED_JSON,
     HOST_NOT_AN_OBJECT,
     HOST_INVALID_UTF8,
@@ -117,40 +137,40 @@ enum host_dead_letter {                  /* in the order of pipeline_reject_reas
     HOST_DEAD_LETTERS
 };
 
-/* Of this epoch. At any moment that the data thread is between two inputs:
- * events_in == events_matched + events_filtered + events_dead_lettered + events_failed + events_in_flight. */
+/* Counters of one epoch. Between two inputs, this equation always holds:
+ * events_in == events_matched + events_filtered + events_dead_lettered + events_failed + events_in_flight */
 struct host_counts {
-    uint64_t events_in;                  /* received from sources and injected */
-    uint64_t events_matched;             /* caused at least one output, or were taken into state */
-    uint64_t events_filtered;            /* caused none */
-    uint64_t events_dead_lettered;       /* could not be decoded; sum of dead_letters */
-    uint64_t events_failed;              /* ended in an evaluation error without output */
-    uint64_t events_in_flight;           /* received, not processed yet */
-    uint64_t events_out;                 /* outputs handed to sinks */
-    uint64_t outputs_refused;            /* of these: their sinks did not take them */
-    uint64_t lost;                       /* inputs that were dropped, and outputs and dead letters that are nowhere */
+    uint64_t events_in; /* Inputs received from sources or injected. */
+    uint64_t events_matched; /* Inputs that produced an output or were added to the state. */
+    uint64_t events_filtered; /* Inputs that produced no output and were not added to the state. */
+    uint64_t events_dead_lettered; /* Inputs that could not be decoded. The sum of dead_letters. */
+    uint64_t events_failed; /* Inputs that ended in an evaluation error without an output. */
+    uint64_t events_in_flight; /* Inputs received but not yet processed. */
+    uint64_t events_out; /* Outputs passed to sinks. */
+    uint64_t outputs_refused; /* Outputs that their sinks refused. Included in events_out. */
+    uint64_t lost; /* Dropped inputs, plus outputs and dead letters that were not delivered anywhere. */
     uint64_t dead_letters[HOST_DEAD_LETTERS];
-    uint64_t errors_eval;                /* errors are counted each, an input may have several */
+    uint64_t errors_eval; /* One input can cause several errors. */
     uint64_t errors_publish;
     uint64_t errors_state;
-    uint64_t events_late;                /* of those filtered: the program's clock was past their time */
-    uint64_t events_unrouted;            /* of those filtered: no stream takes their type */
-    uint64_t events_held;                /* of those matched: they gave no output at once */
-    uint64_t events_of_others;           /* of those filtered: another replica takes them */
-    uint64_t input_gaps;                 /* numbers missing in streams with a `sequence` (worker/engine/gap_watch.h) */
-    uint64_t input_repeats;              /* sent again by the broker, or with a number that was there before */
+    uint64_t events_late; /* Filtered inputs that arrived after the watermark. */
+    uint64_t events_unrouted; /* Filtered inputs whose type no stream reads. */
+    uint64_t events_held; /* Matched inputs that produced no immediate output. */
+    uint64_t events_of_others; /* Filtered inputs that belong to another replica. */
+    uint64_t input_gaps; /* Missing sequence numbers in streams with a `sequence` option. */
+    uint64_t input_repeats; /* Inputs that were redelivered or repeated a sequence number. */
     uint64_t input_restarts;
     uint64_t input_unnumbered;
-    uint64_t last_event_wall_ms;         /* 0: none yet */
+    uint64_t last_event_wall_ms; /* 0 before the first event. */
 };
-/* How far inputs and their fates are apart: 0, or there is a bug. */
+/* Returns the difference between events_in and the sum of all outcomes. A nonzero result indicates a bug. */
 static inline uint64_t host_unaccounted(const struct host_counts *c)
 {
     uint64_t known = c->events_matched + c->events_filtered + c->events_dead_lettered + c->events_failed + c->events_in_flight;
     return known > c->events_in ? known - c->events_in : c->events_in - known;
 }
 
-/* What sinks have, or will get. */
+/* Returns the number of outputs that are delivered or awaiting delivery. */
 static inline uint64_t host_outputs(const struct host_counts *c)
 {
     return c->events_out > c->outputs_refused ? c->events_out - c->outputs_refused : 0;
@@ -161,91 +181,98 @@ static inline uint64_t host_errors(const struct host_counts *c)
     return c->errors_eval + c->errors_publish + c->errors_state;
 }
 
-struct host_connection_view {            /* connector health of api 5.3 and perun_pipeline_mqtt_* */
+struct host_connection_view { /* The source of connector health and of the perun_pipeline_mqtt_* metrics. */
     const char *connector_name;
     const char *connector_type;
     bool is_connected;
-    const char *last_error;              /* NULL: none */
-    const char *outputs_lack;            /* what the broker does not have, and outputs went without; NULL: nothing */
+    const char *last_error; /* May be NULL. */
+    /* A feature that outputs were sent without because the broker does not support it, or NULL. */
+    const char *outputs_lack;
     uint64_t messages_received;
-    uint64_t last_message_wall_ms;       /* 0: none yet */
-    uint64_t inflight_messages;          /* outputs sent, not acknowledged by the broker */
+    uint64_t last_message_wall_ms; /* 0 before the first message. */
+    uint64_t inflight_messages; /* Outputs that the broker has not acknowledged yet. */
     uint64_t reconnects;
     uint64_t session_takeovers;
     uint64_t sessions_lost;
-    uint64_t window_exceeded;            /* inputs that the broker sent beyond the receive maximum of our CONNECT */
+    uint64_t window_exceeded; /* Inputs that the broker sent in excess of the client's Receive Maximum. */
 };
 
-struct host_view {                       /* borrowed for the call (host_each) or until the next call into the host (host_get) */
+struct host_view { /* Valid during the host_each callback, or after host_get until the next call into the host. */
     const char *pipeline_id;
     const char *group;
     const char *name;
     uint32_t replica;
     uint64_t epoch;
     enum run_state state;
-    const char *error;                   /* NULL: none */
+    const char *error; /* May be NULL. */
     struct text source;
-    uint64_t started_wall_ms;            /* of this epoch */
-    uint32_t streams_count;              /* streams of its program */
-    uint64_t sessions_lost;              /* as in run_report */
+    uint64_t started_wall_ms; /* Start time of this epoch. */
+    uint32_t streams_count;
+    uint64_t sessions_lost; /* See struct run_report. */
     struct host_counts counts;
     const struct host_connection_view *connections;
     size_t connections_count;
-    const struct pipeline *pipeline;     /* for pipeline_operator; NULL: it is being made */
+    const struct pipeline *pipeline; /* For use with pipeline_operator. NULL until the instance is open. */
 };
 
-void host_each(struct host *host, void (*fn)(void *arg, const struct host_view *view), void *arg);   /* in order of first start */
+/* Calls `fn` for each pipeline that is not stopped, in the order of their first start. */
+void host_each(struct host *host, void (*fn)(void *arg, const struct host_view *view), void *arg);
 bool host_get(struct host *host, const char *pipeline_id, struct host_view *out);
 uint32_t host_running_count(const struct host *host);
-/* Sums over all instances since host_open, ended ones included. */
+/* Returns the counters summed over all instances since host_open, including closed ones. */
 struct host_counts host_totals(struct host *host);
-/* Brings the perun_pipeline_* series up to date; call it before rendering. */
+/* Updates the perun_pipeline_* metrics. Call before rendering them. */
 void host_collect_metrics(struct host *host);
 
-/* ---- injecting and watching ---- */
-struct host_event {                      /* borrowed for the call */
+/* ---- Injection, taps and tracing ---- */
+struct host_event { /* Borrowed only during host_inject. */
     struct text type;
-    struct text fields;                  /* JSON object; "" is {} */
+    struct text fields; /* A JSON object. An empty string means {}. */
 };
-struct host_output {                     /* borrowed for the callback */
+struct host_output { /* Valid only during the callback. */
     struct text type;
-    struct text fields;                  /* JSON object: all but event_type and timestamp */
-    int64_t timestamp_ms;                /* of the event, wall clock */
+    struct text fields; /* A JSON object with all fields except event_type and timestamp. */
+    int64_t timestamp_ms; /* Event timestamp in Unix milliseconds. */
 };
-struct host_injection {                  /* borrowed for the callback */
-    int result;                          /* 0; ERR_BUSY: not running; ERR_CANCELED: stopped meanwhile */
+struct host_injection { /* Valid only during the callback. */
+    int result; /* 0, ERR_BUSY if the pipeline is not running, or ERR_CANCELED if it was stopped. */
     uint64_t accepted;
     uint64_t failed;
-    uint64_t unrouted;                   /* no stream takes their type */
-    const struct host_output *outputs;   /* of all events, in order; also sent to the sinks */
+    uint64_t unrouted; /* Events whose type no stream reads. */
+    const struct host_output *outputs; /* The outputs of all events, in order. They are also sent to the sinks. */
     size_t outputs_count;
     uint64_t processing_us;
 };
 typedef void (*host_injected_fn)(void *arg, const struct host_injection *injection);
 
-/* done runs once, later, unless this fails: ERR_NOT_FOUND, ERR_BUSY (not running). */
+/* Injects events and later calls `done` once. Returns ERR_NOT_FOUND for an unknown pipeline and ERR_BUSY if it is not
+ * running. `done` is not called in either case. */
 MUST_CHECK int host_inject(struct host *host, const char *pipeline_id, const struct host_event *events, size_t events_count,
                            host_injected_fn done, void *arg);
 
-/* What a pipeline remembers between two batches; `given` (copied; NULL: nothing) takes its place first. Otherwise as host_inject. */
+/* Takes a snapshot of the pipeline's state between two batches. If `given` is not NULL, a copy of it replaces the state
+ * first. Errors and completion are the same as for host_inject. */
 MUST_CHECK int host_take_checkpoint(struct host *host, const char *pipeline_id, const struct bytes *given, pipeline_checkpoint_fn done, void *arg);
 
 struct host_tap;
-struct host_tap_events {                 /* on the control loop */
+struct host_tap_events { /* Callbacks run on the control loop. */
     void *arg;
     void (*on_output)(void *arg, const struct host_output *output);
-    void (*on_skipped)(void *arg, uint64_t outputs);                     /* the reader is too slow, the pipeline never waits */
-    void (*on_ended)(void *arg, const char *reason);                     /* the pipeline stopped; the tap is dead after this call */
+    /* Outputs were skipped because the reader is too slow. A tap never blocks the pipeline. */
+    void (*on_skipped)(void *arg, uint64_t outputs);
+    void (*on_ended)(void *arg, const char *reason); /* The pipeline stopped. The tap is freed after this call. */
 };
-/* Copies *events. ERR_NOT_FOUND. */
+/* Opens a tap that receives the pipeline's outputs. Copies *events. Returns ERR_NOT_FOUND for an unknown pipeline. */
 MUST_CHECK int host_tap_open(struct host_tap **out, struct host *host, const char *pipeline_id, const struct host_tap_events *events);
-void host_tap_close(struct host_tap *tap);                               /* no callback follows; NULL is ignored */
+void host_tap_close(struct host_tap *tap); /* No callback runs afterwards. Accepts NULL. */
 
-/* What becomes of its inputs and why, as members of the JSON object that `w` has begun: those explained behind `after`, some of all, while somebody asks
- * every few seconds. The first call only begins. As host_inject; ERR_INVALID. */
-struct host_trace_place {                /* what the last answer said; zeros: there was none */
+struct host_trace_place { /* The position from the previous trace response. Zeroed for the first request. */
     uint64_t epoch, count;
 };
+/* Writes the outcomes of the inputs sampled since `after` as fields of the JSON object that is open in `w`. The first
+ * call only starts tracing, which continues as long as calls arrive every few seconds. Returns the errors of
+ * host_inject, or ERR_INVALID if the tracer cannot be created. */
 MUST_CHECK int host_trace(struct host *host, const char *pipeline_id, struct host_trace_place after, struct json_writer *w);
-/* The same of an epoch that was traced until it ended here. ERR_NOT_FOUND: there was none, or another one has ended since. */
+/* Writes the rest of the trace of an epoch that ended on this worker. Only the most recent such trace is available.
+ * Returns ERR_NOT_FOUND for any other epoch. */
 MUST_CHECK int host_trace_rest(const struct host *host, const char *pipeline_id, struct host_trace_place after, struct json_writer *w);

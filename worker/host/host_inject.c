@@ -1,10 +1,11 @@
-/* Injecting events, looking at what is remembered and watching outputs: messages to a data thread and back, so that neither loop waits. */
+/* Event injection, checkpoints and output taps. Requests and results are passed as messages between the control loop
+ * and the data thread, so neither blocks. */
 
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
 #include "worker/host/standby.h"
 
-/* ---- injecting ----------------------------------------------------------------------------------------------------------- */
+/* ---- Injection ---- */
 static void injection_free(struct injection *injection)
 {
     text_builder_free(&injection->input);
@@ -30,7 +31,7 @@ static void on_injected(struct thread_task *task)
     free(outputs);
     injection_free(injection);
 }
-static void on_inject(struct thread_task *task)  /* data thread */
+static void on_inject(struct thread_task *task) /* Runs on the data thread. */
 {
     struct injection *injection = container_of(task, struct injection, task);
     struct instance *instance = injection->instance;
@@ -47,7 +48,8 @@ static void injection_copy_events(struct injection *injection, const struct host
         text_append(&injection->input, events[i].type);
         text_append(&injection->input, events[i].fields);
     }
-    const char *at = text_builder_cstr(&injection->input);           /* it no longer moves */
+    /* The buffer is complete, so pointers into it stay valid. */
+    const char *at = text_builder_cstr(&injection->input);
     for (size_t i = 0; i < count; i++) {
         injection->events[i].type = text_slice(at, events[i].type.length);
         at += events[i].type.length;
@@ -80,11 +82,11 @@ int host_inject(struct host *host, const char *pipeline_id, const struct host_ev
     return 0;
 }
 
-/* ---- what is remembered -------------------------------------------------------------------------------------------------- */
+/* ---- Checkpoints ---- */
 struct checkpoint_task {
-    struct thread_task task;             /* there, then back */
+    struct thread_task task; /* Posted to the data thread, then back to the control loop. */
     struct instance *instance;
-    struct bytes_buffer state;           /* given, then taken */
+    struct bytes_buffer state; /* Carries the state to restore, and then the resulting snapshot. */
     bool is_given;
     int result;
     uint64_t events;
@@ -98,14 +100,14 @@ static void on_checkpoint_taken(struct thread_task *task)
     bytes_buffer_free(&checkpoint->state);
     free(checkpoint);
 }
-static void on_take_checkpoint(struct thread_task *task)     /* data thread */
+static void on_take_checkpoint(struct thread_task *task) /* Runs on the data thread. */
 {
     struct checkpoint_task *checkpoint = container_of(task, struct checkpoint_task, task);
     struct instance *instance = checkpoint->instance;
     if (checkpoint->is_given) {
         checkpoint->result = pipeline_replace_state(instance->pipeline, bytes_buffer_view(&checkpoint->state));
         instance_tell_state(instance);
-        instance_batch_end(instance);    /* something may be due at another time */
+        instance_batch_end(instance); /* Reschedule the timer for the restored state. */
     }
     checkpoint->state.length = 0;
     pipeline_write_state(instance->pipeline, &checkpoint->state);
@@ -125,7 +127,7 @@ int host_take_checkpoint(struct host *host, const char *pipeline_id, const struc
     return 0;
 }
 
-/* ---- watching ------------------------------------------------------------------------------------------------------------ */
+/* ---- Output taps ---- */
 static void entry_count_taps(struct entry *entry, int change)
 {
     if (entry->instance != NULL) atomic_fetch_add_explicit(&entry->instance->taps, (uint32_t)change, memory_order_relaxed);

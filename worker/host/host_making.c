@@ -1,8 +1,8 @@
-/* Instances are made on the thread pool: compiling may take milliseconds.
+/* Builds instances on the thread pool, because compiling can take milliseconds.
  *
- * What runs for the first time (epoch 1) has its turn: a burst at once, the rest step by step. A deploy of a thousand pipelines shall
- * not take the processors away from the pipelines that run already, nor from whatever else shares the machine; it is done within
- * a second all the same. What ran before (a failover, a move, an update) waits for nothing. */
+ * First starts (epoch 1) are rate-limited after an initial burst. Deploying a thousand pipelines then takes about a
+ * second and does not starve running pipelines or other processes. Failovers, migrations and updates bypass the
+ * limit. */
 
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
@@ -13,10 +13,10 @@
 
 struct making_job {
     uv_work_t work;
-    struct list node;                    /* in host->making.queue */
+    struct list node; /* Node in host->builder.queue. */
     struct host *host;
     struct entry *entry;
-    struct arena arena;                  /* holds the copy of the specification */
+    struct arena arena; /* Owns the copy of the assignment. */
     struct run_assignment spec;
     bool is_local;
     const struct vpl_files *files;
@@ -74,7 +74,7 @@ static struct instance_spec spec_for(const struct making_job *job, const struct 
                                    .state_dir = host->state_dir, .is_state_synced = host->is_state_synced, .peers = host->peers,
                                    .is_local = job->is_local, .files = job->files };
 }
-/* Compiled like the program itself, for its subscriptions alone. One that does not compile has never subscribed. */
+/* Compiles an earlier version only to find its subscriptions. A version that fails to compile never subscribed. */
 static void inherit_former(struct making_job *job, const struct run_former *former)
 {
     OWNED(text_builder) why = { 0 };
@@ -112,7 +112,7 @@ static void job_end(struct making_job *job)
     free(job);
     host_finish_if_closed(host);
 }
-static bool is_overtaken(const struct making_job *job)       /* by another start or a stop */
+static bool is_overtaken(const struct making_job *job) /* True after a later start or stop. */
 {
     return job->entry->job != job;
 }
@@ -133,7 +133,7 @@ static void job_begin(struct making_job *job)
     else INVARIANT(uv_queue_work(job->host->control_loop, &job->work, on_make, on_made) == 0);
 }
 
-/* ---- pace ---------------------------------------------------------------------------------------------------------------- */
+/* ---- Rate limiting ---- */
 static void queue_step(struct host *host)
 {
     struct host_making *making = &host->making;
@@ -178,7 +178,7 @@ void entry_make(struct entry *entry, const struct run_assignment *spec)
     if (!uv_is_active((uv_handle_t *)&host->making.pace)) (void)uv_timer_start(&host->making.pace, on_pace, FRESH_STEP_MS, FRESH_STEP_MS);
 }
 
-/* ---- warming up ---------------------------------------------------------------------------------------------------------- */
+/* ---- Warm-up ---- */
 static void on_warm_up(uv_work_t *work)
 {
     static const struct named_text params[] = { { "host", "localhost" } };
@@ -204,7 +204,7 @@ void host_warm_up(struct host *host)
     INVARIANT(uv_queue_work(host->control_loop, &host->making.warm_up, on_warm_up, on_warm) == 0);
 }
 
-/* ---- life ---------------------------------------------------------------------------------------------------------------- */
+/* ---- Lifecycle ---- */
 void host_making_open(struct host *host)
 {
     list_init(&host->making.queue);

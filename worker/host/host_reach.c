@@ -1,11 +1,11 @@
-/* Nothing that runs is taken away for what cannot reach its brokers and servers.
+/* Checks that a new instance can reach its brokers and servers before it replaces a running one.
  *
- * A pipeline that is about to move here is prepared once its brokers can be reached from here, if whoever assigned it asked for that. An update
- * replaces what runs once the brokers that it adds are there. Until then the other one goes on: an address with a typing error, or a broker that
- * is down, is no outage of what worked. Whoever assigned it sees why it waits, and may take it back.
+ * A migration target reports RUN_PREPARED only after the check, if the assignment requests this. An update checks the
+ * brokers that it adds. The old instance keeps running in the meantime, so a mistyped address or an unavailable broker
+ * causes no outage. The reason for the wait is reported, and the coordinator may roll back.
  *
- * Asked is whether a broker answers (worker/mqtt/probe.h). The pipeline's own client id must not be used for that: behind the new address may be the
- * broker that has its session, which would cut the one that goes on. */
+ * The check uses a probe with a separate client id (worker/mqtt/probe.h). The new address may lead to the same broker,
+ * where the pipeline's own id would disconnect the running instance. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
@@ -13,16 +13,16 @@
 #include "worker/host/host_internal.h"
 #include "worker/mqtt/probe.h"
 
-#define PATIENCE_MS 1000u                /* before a move: others may be able to take it */
-#define AGAIN_MS 1000u                   /* between two attempts */
-#define HTTP_ANSWER_MS 5000u             /* before an update: as long as an HTTP server has by default */
+#define PATIENCE_MS 1000u /* Short, because another worker may be able to accept the migration. */
+#define AGAIN_MS 1000u /* Delay between attempts. */
+#define HTTP_ANSWER_MS 5000u /* Timeout for updates. Matches the default of the HTTP sink. */
 
 struct reaching {
-    struct entry *entry;                 /* NULL: dropped */
+    struct entry *entry; /* NULL after cancellation. */
     uv_timer_t again;
-    struct mqtt_probe *probe;            /* of the attempt that goes on; NULL: none */
-    uint32_t lane;                       /* of entry->next, that is tried */
-    char *why;                           /* the last one came to nothing; NULL: none has */
+    struct mqtt_probe *probe; /* The probe in progress, or NULL. */
+    uint32_t lane; /* Index of the channel of slot->next that is being checked. */
+    char *why; /* The error of the last probe, or NULL. */
 };
 
 static void on_timer_closed(uv_handle_t *handle)
@@ -69,12 +69,13 @@ void entry_say_waiting(struct entry *entry)
                     needs_confirm && entry->host->link == HOST_LINK_UP);
 }
 
-/* ---- what has to be asked ------------------------------------------------------------------------------------------------ */
+/* ---- Choosing the servers to probe ---- */
 static bool is_http(const struct lane *lane)
 {
     return strcmp(lane->class->type, "http") == 0;
 }
-/* The caller owns *out. Of an HTTP server only the address is set, and what TLS needs. */
+/* Gets the channel's server, or returns false if it has none. The caller owns *out. For HTTP, only the address, timeout
+ * and TLS fields are set. */
 static bool lane_server(struct mqtt_options *out, const struct lane *lane)
 {
     struct url url;
@@ -143,7 +144,8 @@ void entry_prepare(struct entry *entry)
     else go_on(entry);
 }
 
-/* What does not run whole has nothing to go on with. */
+/* True if all current channels are connected. Otherwise there is no working instance to protect, and the check is
+ * skipped. */
 static bool runs(const struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->lanes_count; i++)

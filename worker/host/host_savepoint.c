@@ -1,11 +1,11 @@
-/* Savepoints: what a pipeline remembers, and the outputs that a sink has not taken yet, go from the instance that ran last to the next one, on
- * this worker or on another (docs/adr/0011).
+/* Savepoints transfer a pipeline's state and undelivered outputs to its next instance, on this worker or another
+ * (docs/adr/0011).
  *
- * When an instance has closed, all that its broker was told to be handled is in its state and nothing else. The state is written to bytes then, and
- * kept until the next instance opens here, another worker has fetched it, or nobody has asked for a while. The next instance opens its connections
- * only when it has read them, or knows that it cannot have them: then it begins anew and says so.
+ * The state of a closed instance reflects exactly the inputs that were acknowledged to the broker. It is serialized and
+ * stored until the next instance consumes it or it expires. The next instance connects only after it has loaded the
+ * savepoint. If the savepoint is unavailable, the state is reset and the loss is reported.
  *
- * The bytes are given to one later epoch and to no other: that one has gone on from them, and who asked after it would go back in time. */
+ * Only one later epoch may fetch a savepoint, because the savepoint is stale once that epoch has resumed from it. */
 #include <inttypes.h>
 
 #include "common/base/limits.h"
@@ -14,18 +14,18 @@
 #include "worker/host/host_internal.h"
 #include "worker/host/journal.h"
 
-#define KEPT_MS 60000u                   /* the next owner asks at once */
+#define KEPT_MS 60000u /* The next owner normally fetches the savepoint immediately. */
 #define LOOK_MS 10000u
-#define FENCE_NAME "$fence"              /* in the place of a client id, so that a version that does not know it skips it */
-#define MARKER_NAME "$marker"            /* the same: cut.last_input of one that stopped at the marker */
-#define CUT_NAME "$cut"                  /* cut.made_to */
+#define FENCE_NAME "$fence" /* Pseudo client id that stores fence.unchecked. Readers skip unknown ids. */
+#define MARKER_NAME "$marker" /* Pseudo client id that stores rescale.last_input if the marker was reached. */
+#define CUT_NAME "$cut" /* Pseudo client id that stores rescale.completed_to. */
 
-struct state_job {                       /* on the thread pool: a large state takes longer than a loop may stand still */
+struct state_job { /* Runs on the thread pool, because a large state would block the loop for too long. */
     uv_work_t work;
     struct entry *entry;
-    struct instance *instance;           /* while its state is read: owned */
+    struct instance *instance; /* Owned by the job while loading. */
     struct bytes_buffer bytes;
-    struct text_builder forgotten;       /* streams that begin anew, and why */
+    struct text_builder forgotten; /* Describes the streams that were reset and the reasons. */
     bool is_journal;
     int rc;
     bool is_overtaken;
@@ -46,7 +46,7 @@ static void job_end(struct state_job *job)
     free(job);
 }
 
-/* ---- keeping ------------------------------------------------------------------------------------------------------------- */
+/* ---- Retention ---- */
 void entry_drop_state(struct entry *entry)
 {
     struct savepoint *savepoint = &entry->savepoint;
@@ -60,8 +60,9 @@ void entry_use_up_state(struct entry *entry)
 {
     const struct cut *cut = &entry->next->cut;
     bool is_unsaid = cut->phase == RUN_CUT_NOW && cut->made_to == 0 && entry->state_lost == NULL;
-    if (is_unsaid) entry_say_state_lost(entry, "it lost its worker while the number of replicas changed");
-    if (cut->phase == RUN_CUT_NOW && entry->savepoint.cut == cut->id) entry->savepoint.given_to = entry->epoch;      /* other replicas may still come for it */
+    if (is_unsaid) entry_say_state_lost(entry, "the pipeline lost its worker while the number of replicas changed");
+    /* Keep the savepoint, because other replicas may still fetch it. */
+    if (cut->phase == RUN_CUT_NOW && entry->savepoint.cut == cut->id) entry->savepoint.given_to = entry->epoch;
     else entry_drop_state(entry);
 }
 static void drop_oldest(struct host *host)
@@ -112,7 +113,7 @@ void entry_retire_journal(struct entry *entry)
     if (entry->is_undeployed) journal_remove(host->state_dir, entry->pipeline_id);
     else start_expiry_timer(host);
 }
-/* Takes *bytes. */
+/* Stores a savepoint and takes ownership of *bytes. */
 static void keep(struct entry *entry, uint64_t epoch, struct bytes_buffer *bytes)
 {
     struct host *host = entry->host;
@@ -123,7 +124,7 @@ static void keep(struct entry *entry, uint64_t epoch, struct bytes_buffer *bytes
     entry_drop_state(entry);
     entry->savepoint = (struct savepoint){ .epoch = epoch, .until_ms = uv_now(host->control_loop) + KEPT_MS };
     if (bytes->length > LIMIT_STATE_WRITTEN_BYTES_MAX) {
-        entry->savepoint.why_not = "it was too large to be handed over";
+        entry->savepoint.why_not = "the state was too large to transfer";
         bytes_buffer_free(bytes);
     }
     entry->savepoint.bytes = *bytes;
@@ -134,8 +135,8 @@ static void keep(struct entry *entry, uint64_t epoch, struct bytes_buffer *bytes
     start_expiry_timer(host);
 }
 
-/* ---- writing ------------------------------------------------------------------------------------------------------------- */
-/* By broker session: what has come by it lately, and would come again if its acknowledgement was lost; and how many outputs there were. */
+/* ---- Serialization ---- */
+/* Writes the client id, last output number and dedup window of one broker session. */
 static void write_session(const char *name, uint64_t number, const struct recent *recent, struct bytes_buffer *out)
 {
     uint32_t length = (uint32_t)strlen(name);
@@ -153,7 +154,7 @@ static void write_recent(const struct instance *instance, struct bytes_buffer *o
     write_session(CUT_NAME, instance->cut.made_to, &(struct recent){ 0 }, out);
     bytes_buffer_append(out, &(uint32_t){ 0 }, sizeof(uint32_t));
 }
-/* `instance` NULL: of another replica; only *last_input is read. */
+/* Reads the per-session records. For another replica's state, `instance` is NULL and only *last_input is set. */
 static bool read_recent(struct instance *instance, struct bytes *in, uint64_t *last_input)
 {
     uint32_t length;
@@ -183,7 +184,8 @@ void instance_write_memory(const struct instance *instance, struct bytes_buffer 
     write_recent(instance, out);
     pipeline_write_state(instance->pipeline, out);
 }
-/* All that stands before the engine's state. `instance` as for read_recent. */
+/* Reads the pending outputs and session records that precede the engine's state. `instance` is NULL for another
+ * replica's state. */
 static bool read_deliveries(struct instance *instance, struct bytes *in, uint64_t *last_input)
 {
     struct bytes owed;
@@ -192,7 +194,7 @@ static bool read_deliveries(struct instance *instance, struct bytes *in, uint64_
     if (!bytes_take(in, &length, sizeof length) || !bytes_cut(in, length, &owed)) return false;
     return (instance == NULL || instance_take_owed(instance, owed)) && read_recent(instance, in, last_input);
 }
-/* All of it, or nothing. */
+/* On error, the partially loaded state is discarded. */
 int instance_read_memory(struct instance *instance, struct bytes in, struct text_builder *forgotten)
 {
     uint64_t last_input;
@@ -228,22 +230,23 @@ void entry_keep_state(struct entry *entry)
     bool is_wanted = instance->is_handed_over && !entry->host->is_closing;
     bool is_lost = entry->host->is_closing && instance->state_dir == NULL && instance->how == CONNECTION_KEEP_SESSION;
     if (is_lost && pipeline_has_state(instance->pipeline))
-        log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label), instance->epoch, log_quote("the process ends"));
-    if (is_wanted) {                     /* also one that remembers nothing: its clock goes on */
+        log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label), instance->epoch, log_quote("the worker is shutting down"));
+    if (is_wanted) { /* Save even an empty state, in order to preserve the pipeline's clock. */
         INVARIANT(uv_queue_work(entry->host->control_loop, &job_new(entry, instance)->work, on_write, on_written) == 0);
         return;
     }
     entry_on_instance_closed(entry);
 }
 
-/* ---- reading ------------------------------------------------------------------------------------------------------------- */
+/* ---- Loading ---- */
 void entry_say_state_lost(struct entry *entry, const char *why)
 {
     entry->has_news = true;
     mem_replace(&entry->state_lost, why);
     log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(entry->next->label), entry->epoch, log_quote(why));
 }
-/* False: it waits instead, for a standby of who ran it has what is missing here, and is to run it. Asked once more it tries again. */
+/* Accepts and reports a loss of state. If the previous owner's standby has the state and should take over, pauses the
+ * assignment instead and returns false. Resuming the assignment retries the load. */
 static bool begin_anew(struct entry *entry, const char *why)
 {
     if (entry->origin.is_followed) {
@@ -313,25 +316,26 @@ static bool fetch(struct entry *entry, const struct run_origin *from)
     return true;
 }
 
-/* ---- gathering: after a cut, its share of what each replica remembered, one after the other ------------------------------- */
+/* ---- Collecting partitions from each replica after a rescale barrier ---- */
 static void skip_share(struct cut *cut, const char *why)
 {
     if (cut->failure.length == 0) text_append_format(&cut->failure, "the number of replicas changed without the state of replica %u: %s", cut->gathered, why);
     cut->gathered++;
 }
-/* NULL: it is taken. A broker that gave two sessions another order shows by what came last, as a rule. */
+/* Merges this replica's partitions from one state. Returns NULL on success, or the reason for the failure. Comparing
+ * the last inputs usually detects a broker that ordered the sessions differently. */
 static const char *take_share(struct instance *instance, struct bytes in)
 {
     struct cut *cut = &instance->cut;
     uint64_t last_input;
-    if (!read_deliveries(cut->gathered == instance->replica ? instance : NULL, &in, &last_input)) return "it cannot be read";
+    if (!read_deliveries(cut->gathered == instance->replica ? instance : NULL, &in, &last_input)) return "the state cannot be read";
     if (cut->failure.length > 0) return "";
-    if (last_input == 0) return "it did not stop at the marker";
+    if (last_input == 0) return "the replica did not stop at the rescale marker";
     if (cut->last_input == CUT_NO_INPUT) cut->last_input = last_input;
-    if (last_input != CUT_NO_INPUT && last_input != cut->last_input) return "the broker gave it its inputs in another order than the others";
+    if (last_input != CUT_NO_INPUT && last_input != cut->last_input) return "the broker delivered inputs to the replicas in different orders";
     int rc = pipeline_take_share(instance->pipeline, in, (struct pipeline_share){ cut->gathered, cut->from }, &cut->forgotten);
-    if (rc == ERR_CONFLICT) return "it remembers values of another replica, as injected events can make it";
-    return rc == 0 ? NULL : "it cannot be read, or there are too many partitions for one replica";
+    if (rc == ERR_CONFLICT) return "the state contains keys of another replica, possibly from injected events";
+    return rc == 0 ? NULL : "the state cannot be read, or there are too many partitions for one replica";
 }
 static void on_gather(uv_work_t *work)
 {
@@ -354,7 +358,7 @@ static void on_gathered(uv_work_t *work, int status UNUSED)
     entry_go_on(entry);
     host_finish_if_closed(host);
 }
-/* Takes *state. */
+/* Merges one replica's state on the thread pool. Takes ownership of *state. */
 static bool read_share(struct entry *entry, struct bytes_buffer *state)
 {
     entry->reading = job_new(entry, entry->next);
@@ -373,14 +377,15 @@ static bool fetch_share(struct entry *entry, const struct cut *cut)
     text_append(&copy, url);
     return fetch(entry, &(struct run_origin){ .urls = text_builder_cstr(&copy) });
 }
-/* All are asked, also when it is in vain: so none takes events by the old number any more when this one subscribes with the new one. */
+/* Fetches the state of each replica in turn, and returns true while that is in progress. Continues even after a
+ * failure, which ensures that no replica still uses the old replica count when this one subscribes. */
 static bool gather(struct entry *entry)
 {
     struct instance *next = entry->next;
     struct cut *cut = &next->cut;
     if (entry->savepoint.cut_lack != NULL && cut->failure.length == 0)
         text_append_format(&cut->failure, "the number of replicas changed, and %s", entry->savepoint.cut_lack);
-    for (; cut->gathered < cut_members(cut); skip_share(cut, "its worker is gone"))
+    for (; cut->gathered < cut_members(cut); skip_share(cut, "its worker is unavailable"))
         if (cut->gathered == next->replica ? read_share(entry, &(struct bytes_buffer){ 0 }) : fetch_share(entry, cut)) return true;
     struct text_builder *lost = cut->failure.length > 0 ? &cut->failure : &cut->forgotten;
     if (cut->failure.length > 0) pipeline_forget(next->pipeline);
@@ -396,7 +401,7 @@ static void take_fetched_share(struct entry *entry, struct bytes_buffer *state, 
     else skip_share(&entry->next->cut, error);
 }
 
-/* ---- from where ---------------------------------------------------------------------------------------------------------- */
+/* ---- Choosing the source of the state ---- */
 static bool may_have_journal(const struct entry *entry)
 {
     return entry->host->state_dir != NULL && !entry->next->has_no_journal && entry->origin.epoch > 0;
@@ -414,7 +419,7 @@ static bool fall_back(struct entry *entry, const char *why)
     entry->next->is_state_settled = true;
     return false;
 }
-/* Of several epochs that ran here the newest one counts; a newer one than the coordinators have heard of, too. */
+/* The newest local savepoint is preferred, even if its epoch is newer than the one that the coordinators recorded. */
 bool entry_awaits_state(struct entry *entry)
 {
     const struct savepoint *savepoint = &entry->savepoint;
@@ -428,7 +433,7 @@ bool entry_awaits_state(struct entry *entry)
     /* After a handover the receiver may have a newer state than the local journal, so the fetch comes first. */
     if (savepoint->given_to == 0 && may_have_journal(entry)) return read_next(entry, true);
     if (origin->urls != NULL && entry->host->events.fetch_state != NULL) return fetch(entry, origin);
-    return fall_back(entry, "the worker that had it is gone");
+    return fall_back(entry, "the worker that had the state is unavailable");
 }
 void host_take_state(struct host *host, const char *pipeline_id, struct bytes_buffer *state, const char *error)
 {
@@ -457,7 +462,7 @@ void host_set_origin(struct host *host, const char *pipeline_id, uint64_t epoch,
     if (entry != NULL && entry->epoch == epoch && !entry->is_stopped) entry_set_origin(entry, origin);
 }
 
-/* ---- giving -------------------------------------------------------------------------------------------------------------- */
+/* ---- Serving savepoints to other workers ---- */
 static int may_give_share(const struct entry *entry, uint64_t cut)
 {
     if (cut != 0 && entry->savepoint.cut == cut) return entry->savepoint.why_not != NULL ? ERR_TOO_BIG : 0;
@@ -501,7 +506,7 @@ uint64_t host_states_left(const struct host *host)
     return bytes;
 }
 
-/* ---- life ---------------------------------------------------------------------------------------------------------------- */
+/* ---- Lifecycle ---- */
 void host_savepoint_open(struct host *host)
 {
     list_init(&host->savepoints);

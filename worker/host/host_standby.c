@@ -1,6 +1,6 @@
-/* Standbys, on the control loop (docs/adr/0013). Of what runs here: which worker follows it, as the coordinators say, and what its data thread says
- * of that. Of what may come to run here: the tunnel by which it is told the inputs. The engine that takes them is on its data thread already, so
- * taking over is opening it. */
+/* The control loop's part of replication (docs/adr/0013). For a primary, it passes the assigned standby to the data
+ * thread and reports the replication status. For a standby, it accepts the replication tunnel. A standby's engine is
+ * already on its data thread, so a takeover only has to open the instance. */
 #include <inttypes.h>
 
 #include "common/base/log.h"
@@ -11,12 +11,12 @@
 #include "worker/host/journal.h"
 #include "worker/host/standby.h"
 
-/* ---- who follows what runs here ------------------------------------------------------------------------------------------- */
+/* ---- Primaries on this worker ---- */
 struct standby_task {
     struct thread_task task;
     struct instance *instance;
     struct standby_order order;
-    char *url;                           /* of that */
+    char *url; /* Owns the URL that `config` points to. */
 };
 static void on_standby_task(struct thread_task *task)
 {
@@ -25,7 +25,8 @@ static void on_standby_task(struct thread_task *task)
     free(told->url);
     free(told);
 }
-/* What an update is to replace goes on alone, unless its standby has stayed. Or another worker has run it since. */
+/* True if an instance that awaits replacement by an update should run without a standby. This does not apply if it
+ * still has its standby, or if another worker has run the pipeline since. */
 static bool goes_on_alone(const struct entry *entry)
 {
     return entry->instance->epoch != entry->epoch && entry->instance->epoch == entry->origin.epoch &&
@@ -50,13 +51,14 @@ static void note_standby(struct entry *entry, const struct run_standby *standby)
     entry->may_fence = standby->may_fence;
     entry->standby = entry->standby_lost = entry->former_standby = 0;
 }
-/* One of an earlier epoch has stayed with what ran before this update: all that is known of it still holds. */
+/* A standby with an older epoch still belongs to the instance from before this update, so its recorded status stays
+ * valid. */
 void entry_take_standby(struct entry *entry, const struct run_standby *standby)
 {
     if (standby->epoch != 0 && standby->epoch < entry->epoch) entry->former_standby = standby->epoch;
     else note_standby(entry, standby);
 }
-/* It could be given the pipeline behind the back of the update. */
+/* The old standby must be removed first, or it could take over with state from before the update. */
 bool entry_asks_to_end_standby(struct entry *entry)
 {
     if (entry->former_standby == 0) return false;
@@ -71,7 +73,8 @@ void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch
     if (entry == NULL || entry->epoch != epoch || entry->is_stopped) return;
     bool ends_former = entry->former_standby != 0 && standby->epoch != entry->former_standby;
     if (!ends_former && (entry->told_standby == standby->epoch || entry->former_standby != 0)) return;
-    if (standby->epoch != 0 && standby->epoch == entry->standby_lost) return;      /* the pipeline went on without it, and they have not noted that yet */
+    /* The coordinators have not yet recorded the loss of this standby. */
+    if (standby->epoch != 0 && standby->epoch == entry->standby_lost) return;
     note_standby(entry, standby);
     entry_tell_standby(entry);
     if (ends_former) entry_look_reached(entry);
@@ -92,24 +95,24 @@ void entry_on_standby(struct entry *entry, const struct instance_report *report)
     entry_refresh_state(entry);
 }
 
-/* ---- what is followed here ------------------------------------------------------------------------------------------------- */
-/* `next` is lent to its data thread, from the first tunnel until it is back. */
+/* ---- Standbys on this worker ---- */
+/* Lends slot->next to its data thread, from the first tunnel until the stop task returns. */
 struct follower {
-    struct thread_task stop;             /* there, then back */
+    struct thread_task stop; /* Posted to the data thread, then back to the control loop. */
     struct entry *entry;
     struct instance *instance;
     struct follower_link *link;
-    uint32_t openings;                   /* tunnels on their way out of the control loop */
+    uint32_t openings; /* Number of tunnels still being detached from the HTTP server. */
     bool is_stopping, is_back;
-    bool was_released;                   /* when it was stopped: for the data thread */
-    bool is_dropped;                     /* the instance is not wanted any more; else it takes over */
+    bool was_released; /* The stop is for a takeover. Read by the data thread. */
+    bool is_dropped; /* The instance will be freed instead of taking over. */
 };
 struct tunnel_task {
     struct thread_task task;
     struct follower_link *link;
     struct http_tunnel tunnel;
     const struct instance *instance;
-    const char *state_dir;               /* of the worker; NULL: it has none */
+    const char *state_dir; /* The worker's state directory, or NULL. */
 };
 static void follower_free_when_done(struct follower *f)
 {
@@ -126,8 +129,9 @@ static void on_back(struct thread_task *task)
     struct entry *entry = f->entry;
     f->is_back = true;
     if (f->is_dropped) {
-        instance_post(f->instance, instance_free);       /* its journal is of that thread */
-        if (entry->is_stopped) entry_retire_journal(entry);      /* it may have begun one since the stop */
+        instance_post(f->instance, instance_free); /* The journal must be closed on the data thread. */
+        /* The standby may have created a journal since the stop. */
+        if (entry->is_stopped) entry_retire_journal(entry);
     } else {
         const char *lack = following_lack(f->instance);
         entry->follower = NULL;
@@ -137,13 +141,13 @@ static void on_back(struct thread_task *task)
     }
     follower_free_when_done(f);
 }
-static void on_link_closed(void *arg)                    /* data thread */
+static void on_link_closed(void *arg) /* Runs on the data thread. */
 {
     struct follower *f = arg;
     f->stop.run = on_back;
     mailbox_post(f->instance->control, &f->stop.item);
 }
-static void on_stop(struct thread_task *task)            /* data thread */
+static void on_stop(struct thread_task *task) /* Runs on the data thread. */
 {
     struct follower *f = container_of(task, struct follower, stop);
     follower_link_close(f->link, f->was_released, on_link_closed, f);
@@ -168,10 +172,11 @@ void entry_drop_next(struct entry *entry)
     entry->next = NULL;
 }
 
-static void on_tunnel_task(struct thread_task *task)     /* data thread */
+static void on_tunnel_task(struct thread_task *task) /* Runs on the data thread. */
 {
     struct tunnel_task *given = container_of(task, struct tunnel_task, task);
-    /* It writes no journal in the place of that of the standby before it, which has had its last turn on this thread. */
+    /* If this standby writes no journal, remove the previous standby's journal. That standby ran on this thread and has
+     * finished writing. */
     if (given->instance->state_dir == NULL && given->state_dir != NULL) journal_remove(given->state_dir, given->instance->pipeline_id);
     follower_link_accept(given->link, given->tunnel);
     free(given);

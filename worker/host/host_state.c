@@ -1,7 +1,9 @@
-/* What the connections of an instance say becomes the state of the pipeline, and the rule of who may connect again:
- * after its connection ended, a pipeline waits until a coordinator confirms its epoch. If none that has a leader is there, it comes back by
- * itself to a broker that was away, for that explains the end. A broker that was there has ended this connection alone: coordinators that
- * this worker does not reach may have given the pipeline to another one, and it would take the session from that (adr/0005). */
+/* Derives a pipeline's run state from the reports of its channels, and decides when a channel may reconnect
+ * (docs/adr/0005).
+ *
+ * After a connection ends, the pipeline waits until a coordinator confirms its epoch. If no coordinator with a Raft
+ * leader is available, the pipeline reconnects only if a broker outage explains the disconnect. If the broker stayed
+ * reachable, another worker may now own the pipeline, and reconnecting would take over that worker's session. */
 #include <inttypes.h>
 
 #include "common/base/log.h"
@@ -12,7 +14,7 @@ static bool is_same_text(const char *a, const char *b)
 {
     return a == b || (a != NULL && b != NULL && strcmp(a, b) == 0);
 }
-/* Also of an instance that has just closed: what it noticed at last was told by nothing else. */
+/* Also covers an instance that has just closed, because its last losses would otherwise go unreported. */
 static uint64_t entry_sessions_lost(const struct entry *entry)
 {
     const struct instance *instance = entry->instance != NULL ? entry->instance : entry->before;
@@ -51,7 +53,7 @@ void entry_set_state(struct entry *entry, enum run_state state, const char *erro
                                  .is_former_running = is_former_running, .standby = entry->standby, .standby_lost = entry->standby_lost };
     host->events.on_state(host->events.self, &report, needs_confirm);
 }
-/* Another worker may have taken its session, and nobody is there to say whose the pipeline is. */
+/* True if another worker may have taken the channel's session and no coordinator is available to confirm ownership. */
 static bool lane_yields(const struct host *host, const struct lane *lane)
 {
     return lane->is_waiting && host->link == HOST_LINK_DOWN && lane->seen != REPORT_AWAY && lane->seen != REPORT_BACK;
@@ -64,16 +66,16 @@ static enum run_state lane_state(const struct lane *lane)
     if (lane->end == CONNECTION_TAKEN_OVER && lane->is_waiting) return RUN_FENCED;
     return RUN_STARTING;
 }
-/* Borrowed from the lane, or from `room`. */
+/* Returns the channel's error message, which is borrowed from the channel or from `scratch`. */
 static const char *lane_error(const struct host *host, const struct lane *lane, struct text_builder *room)
 {
     if (!lane_yields(host, lane) || lane->seen != REPORT_TAKEN) return lane->last_error;
     text_builder_clear(room);
-    text_append_format(room, "%s; another worker may have the pipeline: it waits for a coordinator with a leader", lane->last_error);
+    text_append_format(room, "%s; another worker may own the pipeline, so it waits for a coordinator with a leader", lane->last_error);
     return text_builder_cstr(room);
 }
-/* The worst lane names the state: fenced, failed, starting, running. One to a session of an earlier version counts only until that is no
- * longer subscribed to anything, or cannot be reached. */
+/* The worst channel determines the run state, in the order fenced, failed, starting, running. A retired channel counts
+ * only until it has unsubscribed or failed. */
 void entry_refresh_state(struct entry *entry)
 {
     static const int ranks[] = { [RUN_RUNNING] = 0, [RUN_STARTING] = 1, [RUN_FAILED] = 2, [RUN_FENCED] = 3 };
@@ -103,14 +105,15 @@ void entry_refresh_state(struct entry *entry)
     entry_set_state(entry, state, error, connector, is_waiting && entry->host->link == HOST_LINK_UP);
 }
 
-/* ---- reconnecting -------------------------------------------------------------------------------------------------------- */
+/* ---- Reconnecting ---- */
 static void entry_allow(struct entry *entry)
 {
     for (uint32_t i = 0; i < entry->instance->lanes_count; i++) entry->instance->lanes[i].is_waiting = false;
     instance_post(entry->instance, instance_allow);
 }
-/* By itself, unless a coordinator is to be asked or one of its connections yields. Without a coordinator the broker
- * must have been there for a while: if the network was cut, coordinators can be reached again, too, and say whose the pipeline is. */
+/* Reconnects unless a coordinator must confirm the epoch or a session may have been taken over. Without a coordinator,
+ * the broker must first be reachable for a while. After a network partition, this gives the worker time to reach the
+ * coordinators again. */
 static void entry_return(struct entry *entry)
 {
     const struct host *host = entry->host;
@@ -144,7 +147,7 @@ void host_confirm(struct host *host, const char *pipeline_id, uint64_t epoch)
     entry->needs_confirm = false;
     entry_allow(entry);
 }
-struct link_task {                       /* on_state must not run inside host_set_link */
+struct link_task { /* Defers reports, because on_state must not run inside host_set_link. */
     struct thread_task task;
     struct host *host;
 };
@@ -169,8 +172,8 @@ void host_set_link(struct host *host, enum host_link link)
     mailbox_post(host->mailbox, &task->task.item);
 }
 
-/* ---- reports of data threads --------------------------------------------------------------------------------------------- */
-/* Of what is away for many pipelines of a cluster a coordinator warns once; beside a local run there is nobody else to do so. */
+/* ---- Reports from data threads ---- */
+/* Errors are warnings only in local runs. In a cluster, a coordinator warns once for all affected pipelines. */
 static void log_lane(const struct host *host, const struct lane *lane, const char *error)
 {
     log_event_at(error == NULL ? LOG_DEBUG : host->is_local ? LOG_WARN : LOG_INFO, EVENT_CONNECTOR_STATE,
@@ -204,7 +207,7 @@ static void on_broker_seen(struct entry *entry, const struct instance_report *re
     entry_return(entry);
     entry_refresh_state(entry);
 }
-/* What it failed of before says more. */
+/* Reports a slow attempt, unless the channel already has a more informative error. */
 static void on_lane_slow(struct entry *entry, struct instance_report *report)
 {
     struct lane *lane = &report->instance->lanes[report->lane];
@@ -215,7 +218,8 @@ static void on_lane_slow(struct entry *entry, struct instance_report *report)
 }
 static void on_drained(struct entry *entry, const struct instance *instance)
 {
-    bool has_successor = instance->epoch != entry->epoch;      /* in the making: it goes on with the session */
+    /* The successor that is being built will inherit the session. */
+    bool has_successor = instance->epoch != entry->epoch;
     if (entry->instance == instance && !has_successor && !entry->is_instance_closing && !entry->is_stopped) entry_drained(entry);
 }
 static void on_remembers(struct entry *entry, const struct instance *instance)

@@ -1,4 +1,4 @@
-/* The control loop's part of tracing: the newest explained inputs of a pipeline, for whoever asks again and again. */
+/* The control loop's part of tracing. It stores a pipeline's most recently traced inputs for clients that poll them. */
 
 #include "common/base/clock.h"
 #include "common/base/fate.h"
@@ -8,15 +8,15 @@
 #include "worker/host/trace.h"
 
 #define KEPT 256u
-#define ASKED_MS 5000u                   /* who has not asked for so long has left */
+#define ASKED_MS 5000u /* Tracing stops after this long without a request. */
 
 struct trace {
-    char *inputs[KEPT];                  /* JSON, a ring; NULL: there was none yet */
-    uint64_t count;                      /* ever */
-    uint64_t stopped;                    /* of these: an operator took them in, and its result was stopped */
-    uint64_t epoch;                      /* the counts begin anew with each */
-    uint64_t until_ms;                   /* somebody looks */
-    struct host_counts counts;           /* when it was last asked, or has ended */
+    char *inputs[KEPT]; /* Ring buffer of JSON objects. Unused elements are NULL. */
+    uint64_t count; /* Total number of traced inputs. */
+    uint64_t stopped; /* Traced inputs that an operator buffered, but whose result was filtered out. */
+    uint64_t epoch; /* The counters restart with each epoch. */
+    uint64_t until_ms; /* Monotonic time at which tracing expires. */
+    struct host_counts counts; /* The counters at the last request, or when the instance closed. */
 };
 
 static void trace_free(struct trace **trace)
@@ -51,7 +51,7 @@ static uint32_t count_traced(const struct host *host, uint32_t thread_index)
     }
     return count;
 }
-/* It runs until nobody has asked for a while. */
+/* Starts tracing or extends it to until_ms. */
 static int keep_tracing(struct entry *entry, uint64_t until_ms)
 {
     struct instance *instance = entry->instance;
@@ -91,13 +91,14 @@ static void put_fates(const struct trace *trace, struct json_writer *w)
     json_end_object(w);
 }
 
-/* Replicas with a key all get every input. It counts at the one that takes it. */
+/* With a partition key, every replica receives every input. Only the replica that processes an input counts it. */
 static void put_trace(const struct trace *trace, struct host_trace_place after, struct json_writer *w)
 {
     const struct host_counts *counts = &trace->counts;
     uint64_t first = trace->count > KEPT ? trace->count - KEPT : 0;
     if (after.epoch == trace->epoch && after.count > first) first = after.count;
-    if (after.epoch == 0) first = trace->count;              /* what somebody else saw before */
+    /* A new client skips the inputs that were traced before its first request. */
+    if (after.epoch == 0) first = trace->count;
     json_field_u64(w, "epoch", trace->epoch);
     json_field_u64(w, "count", trace->count);
     json_field_u64(w, "events_in", counts->events_in - counts->events_in_flight - counts->events_of_others);

@@ -1,4 +1,4 @@
-/* What is to be seen of the host: snapshots for heartbeats and the API, and the perun_pipeline_ series of /metrics. */
+/* Status views for heartbeats and the API, and the pipeline and operator metrics. */
 
 #include "common/base/limits.h"
 #include "common/base/mem.h"
@@ -6,7 +6,7 @@
 
 static const char *const error_reasons[] = { "eval", "publish", "state" };
 
-/* ---- snapshots ----------------------------------------------------------------------------------------------------------- */
+/* ---- Status views ---- */
 static uint64_t stat_read(const _Atomic uint64_t *value)
 {
     return atomic_load_explicit(value, memory_order_relaxed);
@@ -25,7 +25,7 @@ static void lane_add_to(const struct lane *lane, struct host_connection_view *ou
     out->sessions_lost += stat_read(&lane->sessions_lost);
     out->window_exceeded += stat_read(&lane->stats.window_exceeded);
 }
-/* A connector is one, however many connections its filters need. */
+/* A connector is shown once, even if its filters need several connections. */
 static bool lane_is_shown(const struct lane *lane)
 {
     return lane->first == lane->index && !lane->is_former;
@@ -64,7 +64,7 @@ static void entry_view(struct entry *entry, struct host_view *out)
     out->connections = host->views;
     instance_counts(instance, &out->counts);
 }
-/* A stopped entry, or one that is just stopping, is only a memory of its epoch. */
+/* A stopped or stopping slot is hidden, because it exists only to record its epoch. */
 static bool entry_is_shown(const struct entry *entry)
 {
     return !entry->is_stopped;
@@ -115,12 +115,14 @@ struct host_counts host_totals(struct host *host)
     return sum;
 }
 
-/* ---- series -------------------------------------------------------------------------------------------------------------- */
-struct series {                          /* names one series of a pipeline; labels are extended and cut back */
+/* ---- Pipeline metrics ---- */
+/* Builds the labels of a pipeline's series. The first base_bytes of `labels` are common to all series. */
+struct series {
     struct metrics *metrics;
     struct text_builder labels;
     size_t base_bytes;
-    void (*act)(struct metric *metric);  /* metric_hold at the begin, metric_release at the end: the same walk names them */
+    /* metric_hold or metric_release, so that the same code registers and removes the series. */
+    void (*act)(struct metric *metric);
 };
 static struct metric *acted(const struct series *s, struct metric *metric)
 {
@@ -151,20 +153,20 @@ static struct metric *counter(struct series *s, const char *name, const char *he
 }
 static void pipeline_series(struct series *s, struct entry_metrics *m)
 {
-    m->up = gauge(s, "perun_pipeline_up", "1 while the pipeline runs");
+    m->up = gauge(s, "perun_pipeline_up", "1 if the pipeline is running");
     m->epoch = gauge(s, "perun_pipeline_epoch", "Epoch of the assignment");
     m->in = counter(s, "perun_pipeline_events_in_total", "Inputs received and injected");
-    m->out = counter(s, "perun_pipeline_events_out_total", "Outputs handed to sinks");
-    m->refused = counter(s, "perun_pipeline_outputs_refused_total", "Of these, not taken by their sinks");
-    m->lost = counter(s, "perun_pipeline_lost_total", "Inputs that were dropped, and outputs and dead letters that nobody took");
+    m->out = counter(s, "perun_pipeline_events_out_total", "Outputs passed to sinks");
+    m->refused = counter(s, "perun_pipeline_outputs_refused_total", "Outputs that their sinks refused");
+    m->lost = counter(s, "perun_pipeline_lost_total", "Dropped inputs, plus outputs and dead letters that could not be delivered");
     m->filtered = counter(s, "perun_pipeline_events_filtered_total", "Inputs that caused no output");
-    m->late = counter(s, "perun_pipeline_events_late_total", "Inputs dropped because the clock was past the time that they name");
+    m->late = counter(s, "perun_pipeline_events_late_total", "Late events dropped because they arrived after the watermark");
     m->in_flight = gauge(s, "perun_pipeline_events_in_flight", "Inputs received and not processed yet");
     m->unaccounted = gauge(s, "perun_pipeline_events_unaccounted",
                            "Inputs minus matched, filtered, dead-lettered, failed and in flight; must be 0");
-    m->gaps = counter(s, "perun_pipeline_input_gap_total", "Numbers missing in streams with a sequence");
-    m->restarts = counter(s, "perun_pipeline_input_restarts_total", "Streams with a sequence that began anew");
-    m->unnumbered = counter(s, "perun_pipeline_input_unnumbered_total", "Inputs of such streams without a readable number");
+    m->gaps = counter(s, "perun_pipeline_input_gap_total", "Missing sequence numbers in streams with a sequence option");
+    m->restarts = counter(s, "perun_pipeline_input_restarts_total", "Restarts of the sequence numbers in streams with a sequence option");
+    m->unnumbered = counter(s, "perun_pipeline_input_unnumbered_total", "Inputs without a valid sequence number in streams with a sequence option");
     m->last_event = gauge(s, "perun_pipeline_last_event_timestamp_seconds", "Time of the last input");
     for (size_t i = 0; i < ARRAY_COUNT(error_reasons); i++)
         m->errors[i] = acted(s, metrics_counter(s->metrics, "perun_pipeline_errors_total", "Errors by reason",
@@ -173,19 +175,19 @@ static void pipeline_series(struct series *s, struct entry_metrics *m)
         m->dead_letters[i] = acted(s, metrics_counter(s->metrics, "perun_pipeline_dead_lettered_total", "Inputs that could not be decoded",
                                                       labels_with(s, "reason", pipeline_reject_reasons[i])));
     m->processing = acted(s, metrics_histogram(s->metrics, "perun_pipeline_processing_duration_seconds",
-                                               "Input received to output handed to the sink", labels_with(s, NULL, NULL), METRIC_BUCKETS_A));
+                                               "Time from receiving an input to passing its outputs to the sink", labels_with(s, NULL, NULL), METRIC_BUCKETS_A));
 }
 static void state_series(struct series *s, struct entry_metrics *m, struct instance *instance)
 {
     struct state_series *own = &instance->series;
     if (!instance->has_memory) return;
-    m->in_sync = gauge(s, "perun_pipeline_standby_in_sync", "1 while a standby has all that the pipeline remembers");
-    m->state_bytes = gauge(s, "perun_pipeline_state_bytes", "What its operators remember");
-    m->state_lost = counter(s, "perun_pipeline_state_lost_total", "1 if it began here without what it had remembered");
-    own->diverged = counter(s, "perun_pipeline_state_diverged_total", "Standbys that were given up for other results or wrong answers");
-    own->log_bytes = counter(s, "perun_pipeline_log_bytes_total", "Records told to its standbys, without the copies of its state");
-    own->outputs_repeated = counter(s, "perun_pipeline_outputs_repeated_total", "Outputs sent again because the worker before had not seen them arrive");
-    own->ack_seconds = acted(s, metrics_histogram(s->metrics, "perun_pipeline_standby_ack_seconds", "Records written to answered by the standby",
+    m->in_sync = gauge(s, "perun_pipeline_standby_in_sync", "1 if a standby has the complete state of the pipeline");
+    m->state_bytes = gauge(s, "perun_pipeline_state_bytes", "Size of the pipeline's operator state in bytes");
+    m->state_lost = counter(s, "perun_pipeline_state_lost_total", "1 if the pipeline lost state when it started on this worker");
+    own->diverged = counter(s, "perun_pipeline_state_diverged_total", "Standbys dropped because of diverging outputs or invalid acknowledgements");
+    own->log_bytes = counter(s, "perun_pipeline_log_bytes_total", "Bytes replicated to standbys, excluding initial snapshots");
+    own->outputs_repeated = counter(s, "perun_pipeline_outputs_repeated_total", "Outputs resent after a takeover because their delivery was unconfirmed");
+    own->ack_seconds = acted(s, metrics_histogram(s->metrics, "perun_pipeline_standby_ack_seconds", "Time from sending records to the standby until it acknowledges them",
                                                   labels_with(s, NULL, NULL), METRIC_BUCKETS_A));
 }
 static void lane_series(struct series *s, const struct lane *lane, struct lane_metrics *m)
@@ -194,13 +196,13 @@ static void lane_series(struct series *s, const struct lane *lane, struct lane_m
     const char *labels = labels_with(s, "connector", lane->name);
     m->connected = acted(s, metrics_gauge(s->metrics, "perun_pipeline_mqtt_connected", "1 while connected and subscribed", labels));
     m->inflight = acted(s, metrics_gauge(s->metrics, "perun_pipeline_mqtt_inflight_messages", "Outputs sent and not acknowledged", labels));
-    m->reconnects = acted(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_reconnects_total", "Connections after the first", labels));
+    m->reconnects = acted(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_reconnects_total", "Successful reconnects to the broker", labels));
     m->takeovers = acted(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_session_takeovers_total",
-                                            "Connections that the broker gave to another client", labels));
+                                            "Broker sessions taken over by another client", labels));
     m->sessions_lost = acted(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_sessions_lost_total",
-                                                "Sessions that the broker had forgotten when the pipeline came back to it", labels));
+                                                "Sessions that were missing at the broker when the pipeline reconnected", labels));
     m->window_exceeded = acted(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_window_exceeded_total",
-                                                  "Inputs that the broker sent beyond the receive maximum it was given", labels));
+                                                  "Inputs that the broker sent in excess of the client's Receive Maximum", labels));
 }
 void entry_metrics_make(struct entry *entry, struct instance *instance)
 {
@@ -257,16 +259,16 @@ static void state_show(const struct entry *entry)
     metric_set(m->in_sync, entry->standby != 0 ? 1 : 0);
     metric_set(m->state_lost, entry->state_lost != NULL ? 1 : 0);
 }
-/* ---- operators: series that are named anew each time, so many and no more ------------------------------------------------- */
+/* ---- Operator metrics, which are recreated on each scrape and limited in number ---- */
 static const struct {
     const char *name, *help;
 } operator_series[] = {
-    { "perun_operator_events_in_total", "Events that came to an operator that may keep some back" },
-    { "perun_operator_events_out_total", "Events that it passed on" },
-    { "perun_operator_partitions", "Partitions of which it remembers something" },
-    { "perun_operator_state_bytes", "What it remembers" },
-    { "perun_operator_evicted_total", "What it forgot for want of room" },
-    { "perun_operator_late_total", "Events of a source that came after their time" },
+    { "perun_operator_events_in_total", "Events received by the operator" },
+    { "perun_operator_events_out_total", "Events emitted by the operator" },
+    { "perun_operator_partitions", "Partitions for which the operator has state" },
+    { "perun_operator_state_bytes", "Size of the operator's state in bytes" },
+    { "perun_operator_evicted_total", "State entries that the operator evicted at a state limit" },
+    { "perun_operator_late_total", "Late events received from the source" },
 };
 static void operator_show(struct host *host, const struct instance *instance, const struct pipeline_operator *operator)
 {
@@ -297,7 +299,7 @@ static void operators_show(struct host *host)
             operator_show(host, entry->instance, &operator);
         }
     }
-    metric_set(metrics_gauge(host->metrics, "perun_worker_operators", "Operators that may keep events back; series are there for the first 1000", ""), count);
+    metric_set(metrics_gauge(host->metrics, "perun_worker_operators", "Operators that can filter or buffer events; only the first 1000 have per-operator metrics", ""), count);
 }
 void host_collect_metrics(struct host *host)
 {

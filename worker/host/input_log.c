@@ -1,3 +1,4 @@
+/* Encodes and decodes replication and journal records. */
 #include "worker/host/input_log.h"
 
 #include "common/base/limits.h"

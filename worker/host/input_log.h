@@ -1,5 +1,6 @@
-/* What is told to who follows a pipeline (docs/adr/0013): all that changes what the engine remembers, in order. Pure.
- * A standby answers with numbers of 8 bytes: so many records are in its engine. Both ends are of one kind of machine. */
+/* The record format for replication and journals (docs/adr/0013). The log contains, in order, everything that changes
+ * the engine's state. A standby acknowledges with the 8-byte count of the records that it has applied. The format uses
+ * native byte order, so both ends must have the same architecture. This module does no I/O. */
 #pragma once
 
 #include <stdbool.h>
@@ -9,29 +10,32 @@
 #include "common/base/text.h"
 
 enum input_kind {
-    INPUT_STATE,                         /* payload: all that is remembered, instead of what was; the first record there is */
-    INPUT_PENDING,                       /* an output that is under way then: number; packet_id: its qos, subscription: retain */
+    INPUT_STATE, /* `payload` is a snapshot that replaces the state. Every log starts with this record. */
+    /* An output that was undelivered at the snapshot. `number` is its output number, `packet_id` its QoS and
+     * `subscription` its retain flag. */
+    INPUT_PENDING,
     INPUT_MESSAGE,
-    INPUT_CLOCK,                         /* the clock goes on without an input */
-    INPUT_EVENT,                         /* topic: type, payload: fields; came by the API */
-    INPUT_SETTLED,                       /* number: outputs of this lane up to it are with their sink; payload: connection.unreleased_from, or none */
-    INPUT_KNOWN,                         /* all but the newest `number` messages of this lane do not come again */
-    INPUT_HASH,                          /* number: of all that the engine has published since the first state. Only to a standby */
-    INPUT_ASK,                           /* nothing but that it is answered. The same */
-    INPUT_FENCE,                         /* number: fence.unread from now on */
+    INPUT_CLOCK, /* Advances the clock without an input. */
+    INPUT_EVENT, /* An injected event. `topic` is its type and `payload` contains its fields. */
+    /* The channel's outputs up to `number` are delivered. `payload` is connection.unreleased_from or empty. */
+    INPUT_SETTLED,
+    INPUT_KNOWN, /* Only the channel's newest `number` messages can still be redelivered. */
+    INPUT_HASH, /* `number` is the hash of all outputs since the first snapshot. Sent only to standbys. */
+    INPUT_ASK, /* Requests an acknowledgement. Sent only to standbys. */
+    INPUT_FENCE, /* `number` is the new value of fence.unchecked. */
 };
-#define INPUT_DIVERGED UINT64_MAX         /* the answer of a standby that has another hash */
-struct input_record {                    /* borrowed when read */
+#define INPUT_DIVERGED UINT64_MAX /* A standby sends this instead of a count if its output hash differs. */
+struct input_record { /* A decoded record borrows from the input buffer. */
     enum input_kind kind;
-    uint16_t lane;                       /* message, settled */
-    uint16_t packet_id;                  /* message; 0: of QoS 0 */
-    uint16_t subscription;               /* message */
-    uint64_t number;                     /* time in ms, or as said above */
+    uint16_t lane; /* Channel index, for records that refer to a channel. */
+    uint16_t packet_id; /* Packet id of a message, or 0 at QoS 0. */
+    uint16_t subscription; /* Subscription identifier of a message. */
+    uint64_t number; /* Time in milliseconds, unless enum input_kind specifies otherwise. */
     struct text topic;
     struct bytes payload;
 };
 
 void input_record_write(struct bytes_buffer *out, const struct input_record *record);
 enum input_found { INPUT_FOUND, INPUT_INCOMPLETE, INPUT_BROKEN };
-/* Takes the next record from the front of *in. */
+/* Decodes the record at the front of *in. Advances *in only if the result is INPUT_FOUND. */
 enum input_found input_record_read(struct bytes *in, struct input_record *out);

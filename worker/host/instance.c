@@ -1,5 +1,6 @@
-/* The life of an instance on its data thread: connections are made one turn at a time, ended ones are retried with growing pauses
- * and jitter, but after a connection that was up only when the control loop allows it (instance_allow). */
+/* The lifecycle of an instance on its data thread. Failed connection attempts are retried with exponential backoff and
+ * jitter. After an established connection ends, the channel reconnects only when the control loop calls
+ * instance_allow_reconnect. */
 #include "worker/host/instance.h"
 
 #include <inttypes.h>
@@ -14,20 +15,24 @@
 #include "worker/mqtt/probe.h"
 
 #define CLOSE_TIMEOUT_MS 2000u
-#define SETTLE_TIMEOUT_MS 4000u          /* for the standby, and for sinks on other connections: what they have not answered comes out twice */
-#define SETTLE_AWAY_MS 1000u             /* the same where a connection is down, and will hardly answer */
-#define SLOW_MS 1000u                    /* a name server or a broker that does not answer is named after this, not after the time-out */
+/* How long a close waits for the standby and for sinks on other connections. Unconfirmed outputs may be duplicated. */
+#define SETTLE_TIMEOUT_MS 4000u
+#define SETTLE_AWAY_MS 1000u /* Replaces SETTLE_TIMEOUT_MS if a connection is down and unlikely to respond. */
+/* An unresponsive name server or broker is reported after this time, before the attempt times out. */
+#define SLOW_MS 1000u
 #define RETRY_FIRST_MS 100u
 #define RETRY_MAX_MS 5000u
-#define RETRY_AWAY_MAX_MS 1000u          /* one connection of a thread tries for all: flow is back so soon after its broker */
-#define RETRY_REFUSED_FIRST_MS 1000u     /* somebody has to mend something first */
+/* Maximum backoff of the circuit breaker's probe. Bounds the recovery time after an outage. */
+#define RETRY_AWAY_MAX_MS 1000u
+#define RETRY_REFUSED_FIRST_MS 1000u /* Longer, because a refusal usually requires a configuration change. */
 #define RETRY_REFUSED_MAX_MS 30000u
-#define PROBE_MS 1000u                   /* a broker that answers later counts as away */
-#define BACK_MS 2000u                    /* for coordinators, dialled each second, when a broker is back: the network may have been cut */
-#define SETTLED_MS 10000u                /* a connection that lived this long forgets earlier failures */
-#define FORMER_SESSION_MS 3600000u       /* the default of session_expiry */
+#define PROBE_MS 1000u /* A broker that takes longer to respond counts as unreachable. */
+/* Delay after a broker recovers. If a partition has just healed, the worker reaches a coordinator within this time. */
+#define BACK_MS 2000u
+#define SETTLED_MS 10000u /* A connection that lasts this long resets the backoff. */
+#define FORMER_SESSION_MS 3600000u /* The default of the session_expiry parameter. */
 
-/* ---- reports ------------------------------------------------------------------------------------------------------------- */
+/* ---- Reports ---- */
 void instance_report(struct instance *instance, struct instance_report *report)
 {
     report->instance = instance;
@@ -52,12 +57,12 @@ static void lane_report(struct lane *lane, enum report_kind kind, enum connectio
     instance_report(lane->instance, report);
 }
 
-/* ---- attempts ------------------------------------------------------------------------------------------------------------ */
-/* false: the broker is away, and it is another one's turn to see whether it is back. */
+/* ---- Connection attempts ---- */
+/* Returns false and reports the outage if the circuit breaker blocks this attempt. */
 static bool lane_may_go(struct lane *lane)
 {
     if (gate_enter(&lane->gate)) return true;
-    lane->connection->unreleased_from = 0;               /* it may come back with an older state */
+    lane->connection->unreleased_from = 0; /* The broker may restart with an older state. */
     connect_turn_end(lane->instance->thread, &lane->turn);
     lane_report(lane, REPORT_DOWN, CONNECTION_UNREACHABLE, gate_reason(&lane->gate));
     return false;
@@ -88,7 +93,7 @@ static void lane_check_slow(struct lane *lane, uint64_t now_ms)
     if (lane->phase != LANE_CONNECTING && lane->phase != LANE_SUBSCRIBING) return;
     OWNED(text_builder) why = { 0 };
     const char *address = lane->connection->address;
-    text_append_format(&why, "%s %s: no answer", address == NULL ? "connector" : "broker", address == NULL ? lane->name : address);
+    text_append_format(&why, "%s %s: no response", address == NULL ? "connector" : "broker", address == NULL ? lane->name : address);
     lane_report(lane, REPORT_SLOW, CONNECTION_UNREACHABLE, text_builder_cstr(&why));
 }
 static void lane_end_former(struct lane *lane, enum connection_close how);
@@ -115,7 +120,7 @@ static void on_timer(uv_timer_t *timer)
 void instance_arm_timer(struct instance *instance)
 {
     uint64_t now_ms = uv_now(&instance->thread->loop), at_ms = instance->cut.until_ms == 0 ? UINT64_MAX : instance->cut.until_ms;
-    if (instance->is_closing) return;            /* the timer is that of the close */
+    if (instance->is_closing) return; /* The close uses the timer for its own timeout. */
     for (uint32_t i = 0; i < instance->lanes_count; i++) {
         const struct lane *lane = &instance->lanes[i];
         if (lane->retry_at_ms != 0 && lane->retry_at_ms < at_ms) at_ms = lane->retry_at_ms;
@@ -124,7 +129,8 @@ void instance_arm_timer(struct instance *instance)
     if (at_ms == UINT64_MAX) (void)uv_timer_stop(&instance->timer);
     else (void)uv_timer_start(&instance->timer, on_timer, timer_wait_ms(at_ms, now_ms), 0);
 }
-/* first * 2^doublings up to max, of which a random half: many pipelines must not come back in step. */
+/* Schedules a retry with exponential backoff. The delay is randomized between 50% and 100%, so that pipelines do not
+ * retry in lockstep. */
 static void lane_retry_later(struct lane *lane, uint32_t doublings, uint64_t first_ms, uint64_t max_ms)
 {
     uint64_t pause_ms = first_ms << (doublings > 16 ? 16 : doublings);
@@ -159,7 +165,8 @@ static void lane_stop_asking(struct lane *lane)
     lane->retry_at_ms = 0;
     connect_turn_end(lane->instance->thread, &lane->turn);
 }
-/* At once; with a pause after connections that did not last, and with one of a second and more when others take the session. */
+/* Reconnects immediately, or with a backoff after short-lived connections. After a session takeover, the delay is at
+ * least 1 s. */
 static void lane_go_on(struct lane *lane)
 {
     uint64_t now_ms = uv_now(&lane->instance->thread->loop), pause_ms = takeover_pause_ms(&lane->takeover);
@@ -186,7 +193,7 @@ void instance_allow(struct instance *instance)
     }
 }
 
-/* ---- who has the session? ------------------------------------------------------------------------------------------------ */
+/* ---- Session takeovers ---- */
 static struct takeover_others lane_others(const struct lane *lane)
 {
     return (struct takeover_others){ .up = gate_others_up(&lane->gate), .losses = gate_others_lost(&lane->gate) };
@@ -198,11 +205,11 @@ static void lane_say_stolen(struct lane *lane)
               log_quote(lane->client_id), times);
 }
 
-/* ---- what connections say ------------------------------------------------------------------------------------------------ */
+/* ---- Connection callbacks ---- */
 static void lane_open(struct lane *lane);
 
-/* The sessions of earlier versions. Not before all the others are up: until then an update may be taken back, and the earlier version go on
- * with its sessions; and what they still get is missed at no moment. */
+/* Opens the retired channels once all current channels are ready. Until then, a rollback may need the old sessions. The
+ * order also leaves no gap between the old and new subscriptions. */
 static void instance_open_former(struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->lanes_count; i++)
@@ -223,7 +230,7 @@ static void lane_ready(struct lane *lane)
     if (lane->is_leaving && !lane->is_drained) lane->class->drain(lane->connection);
     instance_open_former(lane->instance);
 }
-/* Everything at once: what it wants, and what the session may hold of versions before it. */
+/* Subscribes to the current filters and unsubscribes from those of earlier versions. */
 static void lane_subscribe(struct lane *lane)
 {
     lane->is_leaving = (lane->is_former || lane->instance->is_draining) && lane->former_filters_count > 0;
@@ -237,18 +244,19 @@ static void lane_subscribe(struct lane *lane)
                                                                            .former = lane->former_filters,
                                                                            .former_count = lane->former_filters_count });
 }
-/* The session has expired, or the broker was restarted without it. */
+/* Logs a missing broker session. The session may have expired, been lost in a broker restart, or remained at a previous
+ * address. */
 static void lane_check_session(struct lane *lane, bool has_session)
 {
     if (lane->may_leave_session && !has_session)
         log_event(EVENT_SESSION_LEFT, "pipeline=%s connector=%s client_id=%s remedy=%s", log_quote(lane->instance->label), lane->name,
-                  log_quote(lane->client_id), log_quote("to lose nothing, read from both brokers for a while, then from the new one"));
+                  log_quote(lane->client_id), log_quote("to avoid losing messages, read from both brokers for a while before removing the old one"));
     lane->may_leave_session = false;
     if (has_session || !lane->has_session) return;
     lane->has_session = false;
     uint64_t times = atomic_fetch_add_explicit(&lane->sessions_lost, 1, memory_order_relaxed) + 1;
     log_event(EVENT_SESSION_LOST, "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " remedy=%s", log_quote(lane->instance->label), lane->name,
-              log_quote(lane->client_id), times, log_quote("let the broker save its sessions, and keep them longer than an outage lasts"));
+              log_quote(lane->client_id), times, log_quote("enable session persistence at the broker, and set a session expiry longer than any outage"));
 }
 static void lane_check_qos(struct lane *lane)
 {
@@ -276,7 +284,7 @@ static void on_connected(void *self, bool has_session)
     standby_ask_first(lane);
     if (!fence_on_connected(lane)) {
         lane->class->disconnect(lane->connection);
-        on_ended(self, CONNECTION_BUSY, "it needs MQTT 5 to find out whether its state is the newest");
+        on_ended(self, CONNECTION_BUSY, "MQTT 5 is required to verify that the standby's state is current");
         return;
     }
     struct takeover_others others = lane_others(lane);
@@ -286,7 +294,7 @@ static void on_connected(void *self, bool has_session)
     lane->has_been_up = true;
     lane_subscribe(lane);
 }
-/* What the end of a connection that was up says about who has the session. */
+/* Handles the end of an established connection and checks for a session takeover. */
 static void lane_was_up(struct lane *lane, enum connection_end end, const char *reason)
 {
     struct takeover_others others = lane_others(lane);
@@ -298,7 +306,9 @@ static void lane_was_up(struct lane *lane, enum connection_end end, const char *
         lane_say_stolen(lane);
     } else if (end != CONNECTION_CLOSED) {
         takeover_on_explained(&lane->takeover);
-        if (end == CONNECTION_CUT && lane->short_lives > 1) lane->short_lives = 1;     /* the output is given up after a few: others wait for it */
+        /* Keep the backoff short. The offending output blocks the others until it is discarded after a few
+         * reconnects. */
+        if (end == CONNECTION_CUT && lane->short_lives > 1) lane->short_lives = 1;
     } else if (takeover_on_closed(&lane->takeover, &others, uv_now(&lane->instance->thread->loop))) {
         text_append_format(&cause, "; another client uses the client id %s", lane->client_id);
         lane_say_stolen(lane);
@@ -313,7 +323,7 @@ static void lane_failed(struct lane *lane, enum connection_end end, const char *
     if (end != CONNECTION_UNREACHABLE) {
         gate_answered(&lane->gate, false);
     } else {
-        takeover_on_explained(&lane->takeover);          /* the broker is away */
+        takeover_on_explained(&lane->takeover); /* A broker outage explains the previous disconnect. */
         lane->short_lives = 0;
         if (gate_unanswered(&lane->gate, reason)) return;
     }
@@ -335,8 +345,8 @@ static void lane_on_returning(struct lane *lane, const char *why_not)
         lane_report(lane, REPORT_BACK, CONNECTION_LOST, "");
     }
 }
-/* Is the broker there? A client that nobody else is asks. That it was away explains the end of a connection. One that is there has ended this one
- * alone. */
+/* Handles the result of a broker probe. An unreachable broker explains the disconnect. A reachable broker suggests that
+ * another client took over the session. */
 static void on_answered(void *self, const char *why_not)
 {
     struct lane *lane = self;
@@ -363,7 +373,8 @@ static void lane_ask(struct lane *lane)
         lane->probe = mqtt_probe_open(&lane->instance->thread->loop, &target, on_answered, lane);
     } else {
         lane_stop_asking(lane);
-        lane_report(lane, REPORT_BACK, CONNECTION_LOST, "");     /* it has no session that another client could take */
+        /* A channel without a broker has no session that could be taken over. */
+        lane_report(lane, REPORT_BACK, CONNECTION_LOST, "");
     }
 }
 void instance_return(struct instance *instance)
@@ -394,7 +405,8 @@ static void on_subscribed(void *self, int result, const char *reason)
 {
     struct lane *lane = self;
     if (lane->phase != LANE_SUBSCRIBING) return;
-    bool has_to_leave = lane->instance->is_draining && !lane->is_leaving;        /* it was told to while it subscribed */
+    /* A drain may have been requested while the subscription was pending. */
+    bool has_to_leave = lane->instance->is_draining && !lane->is_leaving;
     if (result == 0 ? has_to_leave : cut_on_refused(lane)) {
         lane_subscribe(lane);
         return;
@@ -407,13 +419,14 @@ static void on_subscribed(void *self, int result, const char *reason)
     lane->class->disconnect(lane->connection);
     on_ended(self, CONNECTION_REFUSED, reason);
 }
-/* ---- draining ------------------------------------------------------------------------------------------------------------ */
+/* ---- Draining ---- */
 static void instance_check_drained(struct instance *instance)
 {
     if (!instance->is_draining) return;
     for (uint32_t i = 0; i < instance->lanes_count; i++)
         if (instance->lanes[i].former_filters_count > 0 && !instance->lanes[i].is_drained) return;
-    pipeline_run_waiting(instance->pipeline);               /* they were acknowledged, and nobody else has them */
+    /* Process the buffered events now. They are acknowledged and would otherwise be lost. */
+    pipeline_run_waiting(instance->pipeline);
     instance_batch_end(instance);
     instance_report_kind(instance, REPORT_DRAINED);
 }
@@ -457,7 +470,7 @@ static const struct connection_events lane_events = {
     .on_closed = on_closed,
 };
 
-/* ---- opening and closing ------------------------------------------------------------------------------------------------- */
+/* ---- Opening and closing ---- */
 static int lane_make_connection(struct lane *lane, struct text_builder *why)
 {
     struct instance *instance = lane->instance;
@@ -482,7 +495,7 @@ static void lane_open(struct lane *lane)
         gate_join(&instance->thread->gates, &lane->gate, lane->connection->address);
         lane_try(lane);
     } else {
-        lane->phase = LANE_CLOSED;                             /* only another specification can mend this */
+        lane->phase = LANE_CLOSED; /* Do not retry, because only a new assignment can fix the parameters. */
         lane_report(lane, REPORT_DOWN, CONNECTION_REFUSED, text_builder_cstr(&why));
     }
 }
@@ -503,12 +516,12 @@ void instance_open(struct instance *instance)
     pipeline_join_shares(instance->pipeline);
     journal_open(instance);
     fence_open(instance);
-    instance_batch_end(instance);                           /* what it remembers already is to be seen */
+    instance_batch_end(instance); /* Publish the counters of the restored state. */
 }
 static void on_timer_closed(uv_handle_t *handle)
 {
     struct instance *instance = container_of((uv_timer_t *)handle, struct instance, timer);
-    instance_report_kind(instance, REPORT_CLOSED);       /* nothing may touch the instance after this line */
+    instance_report_kind(instance, REPORT_CLOSED); /* The control loop may free the instance after this line. */
 }
 static void on_due_closed(uv_handle_t *handle)
 {
@@ -521,7 +534,7 @@ static void lane_close(struct lane *lane, enum connection_close how)
     lane_stop_asking(lane);
     gate_leave(&lane->gate);
     lane->phase = LANE_CLOSING;
-    /* Without permission somebody else may own the session. */
+    /* If the channel is not allowed to reconnect, another worker may own the session. */
     bool may_send = lane->is_allowed || !lane->has_been_up;
     lane->class->close(lane->connection, may_send ? how : CONNECTION_ABANDON, CLOSE_TIMEOUT_MS);
 }
@@ -536,7 +549,8 @@ static void instance_say_left(const struct instance *instance)
     if (dropped + instance->outputs_left > 0)
         log_event(EVENT_LEFT_UNDONE, "pipeline=%s inputs=%" PRIu64 " outputs=%" PRIu64, log_quote(instance->label), dropped, instance->outputs_left);
 }
-/* What a standby was told last may be that outputs have arrived: it must not publish them once more. */
+/* True if a close has nothing left to wait for. The standby must acknowledge the final delivery records, or it would
+ * publish those outputs again. */
 static bool has_settled(const struct instance *instance)
 {
     return !standby_is_behind(instance) && (instance->lanes_open == 0 || !instance_has_waiting_acks(instance));
@@ -558,7 +572,7 @@ static void instance_end(struct instance *instance)
     journal_close(instance);
     uv_close((uv_handle_t *)&instance->due, on_due_closed);
 }
-/* Sources first: what they still deliver needs the sinks. */
+/* Closes the sources before the sinks, because a closing source may still deliver inputs. */
 static void instance_close_step(struct instance *instance)
 {
     uint32_t sources_open = 0;
@@ -584,14 +598,15 @@ void instance_close(struct instance *instance, enum connection_close how)
 {
     if (instance->is_closing) return;
     if (instance->fence.is_stale) instance->is_handed_over = false;
-    if (!instance->is_handed_over) instance_set_standby(instance, &(struct standby_order){ 0 });     /* nobody goes on with what is held */
+    /* Release the deferred outputs, because no successor will publish them. */
+    if (!instance->is_handed_over) instance_set_standby(instance, &(struct standby_order){ 0 });
     instance->is_closing = true;
     instance->how = fence_is_unread(&instance->fence) && how == CONNECTION_KEEP_SESSION ? CONNECTION_ABANDON : how;
     if (instance->standby != NULL) standby_flush(instance);
     (void)uv_timer_stop(&instance->timer);
     if (!settles(instance)) instance_close_step(instance);
 }
-/* Nothing waits any more, or not longer. */
+/* Continues the close after everything has settled or the timeout has expired. */
 static void on_settled(struct instance *instance)
 {
     instance->is_settling = false;

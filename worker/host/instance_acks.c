@@ -1,9 +1,11 @@
-/* When may an input be acknowledged? Its outputs on its own connection stand in the stream before the acknowledgement, and a broker
- * handles a connection in order: at once. Outputs on other connections must have been acknowledged by their sinks first. Inputs are
- * acknowledged in the order in which they came: brokers search for what is acknowledged out of order.
- * While the other side of one of them is away, those that have nothing there do not wait for those that do.
+/* Decides when an input can be acknowledged. Outputs on the input's own connection precede the acknowledgement in the
+ * stream, so they cause no delay. Outputs on other connections must first be acknowledged by their sinks.
  *
- * A waiting input is a record of 1 + lanes_count words: its ack, and per lane how many publications must be settled. */
+ * Inputs are normally acknowledged in arrival order, because out-of-order acknowledgements force the broker to search.
+ * While a connection is down, inputs without outputs on that connection may overtake the others.
+ *
+ * A deferred acknowledgement is a record of 1 + channels_count words. It contains the token and, for each channel, the
+ * number of publications that must be settled. */
 
 #include "common/base/mem.h"
 #include "worker/host/instance.h"
@@ -21,7 +23,7 @@ bool instance_is_another_away(const struct instance *instance, const struct lane
         if (&instance->lanes[i] != lane && !instance->lanes[i].is_former && instance->lanes[i].phase != LANE_READY) return true;
     return false;
 }
-/* is_again: which outputs the input had is not known any more, so it waits for all that there are. */
+/* Defers an acknowledgement. The outputs of a duplicate are unknown, so it waits for all outputs published so far. */
 static void lane_keep_ack(struct lane *lane, uint64_t ack, bool is_again)
 {
     const struct instance *instance = lane->instance;

@@ -1,5 +1,6 @@
-/* The data path: messages of a connection through the pipeline to the connections of its outputs. Every input is acknowledged
- * after its outputs were handed over. Nothing here allocates, locks or calls the system for each event once buffers have grown. */
+/* The data path from source connections through the engine to the sinks. An input is acknowledged only after its
+ * outputs have been passed to their connections. Once buffers have grown, this code makes no allocation, lock or system
+ * call per event. */
 #include <inttypes.h>
 
 #include "common/base/clock.h"
@@ -15,12 +16,12 @@
 #define TAPS_WAITING_MAX 1000u
 #define GAP_LINE_EVERY_MS 1000u
 #define SAID_EVERY_MS 60000u
-#define DUE_AGAIN_MS 10u                 /* while the outputs have no room */
+#define DUE_AGAIN_MS 10u /* Retry interval for time-driven work under backpressure. */
 
-/* ---- numbers ------------------------------------------------------------------------------------------------------------- */
+/* ---- Counters ---- */
 _Static_assert(sizeof(struct host_counts) % sizeof(uint64_t) == 0, "struct host_counts is an array of numbers");
 
-_Static_assert((int)HOST_DEAD_LETTERS == PIPELINE_REJECT_REASONS, "the same reasons");
+_Static_assert((int)HOST_DEAD_LETTERS == PIPELINE_REJECT_REASONS, "the host and the engine must have the same reject reasons");
 
 static void counts_collect(const struct instance *instance, struct host_counts *out)
 {
@@ -64,7 +65,7 @@ static void counts_publish(struct instance *instance)
     atomic_store_explicit(&shared->taken, instance->taken, memory_order_relaxed);
     atomic_store_explicit(&shared->turn, turn + 2, memory_order_release);
 }
-/* A reader that meets a writer tries again; the writer never waits. */
+/* Reads the counters under the seqlock. The reader retries during a write, so the writer never blocks. */
 static uint64_t counts_read(struct shared_counts *shared, uint64_t words[SHARED_WORDS])
 {
     uint64_t before, after, taken;
@@ -97,7 +98,7 @@ void instance_counts(struct instance *instance, struct host_counts *out)
     out->events_in += dropped + out->events_in_flight;
 }
 
-/* ---- outputs ------------------------------------------------------------------------------------------------------------- */
+/* ---- Outputs ---- */
 void lane_publish(struct lane *lane, const struct connection_publication *publication)
 {
     struct instance *instance = lane->instance;
@@ -108,9 +109,10 @@ void lane_publish(struct lane *lane, const struct connection_publication *public
         return;
     }
     instance->errors_publish++;
-    lane_on_refused(lane, publication, rc == ERR_CLOSED ? "the connection is closed" : "no broker takes such a topic or size");
+    lane_on_refused(lane, publication, rc == ERR_CLOSED ? "the connection is closed" : "the topic is invalid or the payload is too large");
 }
-/* An output goes by the connection of its input if that is one of its own: then it stands in the stream before the acknowledgement. */
+/* If the input arrived on one of the target connector's channels, the output uses the same channel. It then precedes
+ * the input's acknowledgement in the stream. */
 void instance_publish(struct instance *instance, uint32_t lane_index, struct connection_publication *publication)
 {
     bool is_own = instance->input != NULL && instance->input->first == lane_index;
@@ -124,7 +126,7 @@ static void instance_log_line(const struct instance *instance, const struct pipe
 {
     static const enum log_level levels[] = { LOG_DEBUG, LOG_INFO, LOG_WARN, LOG_ERROR };
     char line[512];
-    if (instance->following != NULL) return;             /* the one that runs says it */
+    if (instance->following != NULL) return; /* Only the primary logs. */
     size_t length = output->payload.length < sizeof line - 1 ? output->payload.length : sizeof line - 1;
     memcpy(line, output->payload.data, length);
     line[length] = '\0';
@@ -151,7 +153,7 @@ static void instance_show(struct instance *instance, const struct pipeline_outpu
         instance->taps_skipped++;
         return;
     }
-    struct instance_report *report = mem_zalloc(sizeof *report);     /* only while somebody watches */
+    struct instance_report *report = mem_zalloc(sizeof *report); /* This allocation occurs only while a tap is open. */
     report->kind = REPORT_OUTPUT;
     report->number = instance->taps_skipped;
     report->timestamp_ms = output->time_ms;
@@ -184,8 +186,9 @@ void instance_on_output(void *self, const struct pipeline_output *output)
     if (atomic_load_explicit(&instance->taps, memory_order_relaxed) > 0) instance_show(instance, output);
 }
 
-/* ---- inputs -------------------------------------------------------------------------------------------------------------- */
-/* Which connector of the program a message came by: several may share their connections. One of an earlier version is any. */
+/* ---- Inputs ---- */
+/* Returns the index of the connector that a message belongs to, since connectors can share a channel. A retired channel
+ * can match any connector. */
 static uint32_t lane_connector(const struct lane *lane, struct text topic)
 {
     const struct instance *instance = lane->instance;
@@ -197,7 +200,7 @@ static uint32_t lane_connector(const struct lane *lane, struct text topic)
     }
     return first;
 }
-/* One line a second and pipeline; the counter has them all. */
+/* Logs a sequence gap, at most once per second and pipeline. The metric counts all gaps. */
 static void gap_say(struct instance *instance, struct text topic, uint64_t number, uint64_t missing, uint64_t now_ms)
 {
     if (instance->following != NULL || (instance->last_gap_line_ms != 0 && now_ms - instance->last_gap_line_ms < GAP_LINE_EVERY_MS)) return;
@@ -206,7 +209,7 @@ static void gap_say(struct instance *instance, struct text topic, uint64_t numbe
     text_append(&instance->scratch, topic);
     log_event(EVENT_INPUT_GAP, "pipeline=%s topic=%s missing=%" PRIu64 " before=%" PRIu64 " remedy=%s", log_quote(instance->label),
               log_quote(text_builder_cstr(&instance->scratch)), missing, number,
-              log_quote("look at the device, and at the queue limit and message expiry of the broker"));
+              log_quote("check the device, and the broker's queue limit and message expiry"));
 }
 static void lane_watch_numbers(struct lane *lane, const struct connection_message *message, const struct pipeline_result *result, uint64_t now_ms)
 {
@@ -224,10 +227,10 @@ static void lane_take_result(struct lane *lane, const struct connection_message 
     lane_watch_numbers(lane, message, result, now_ms);
     if (result->fate == PIPELINE_REJECTED) instance_dead_letter(lane->instance, lane_connector(lane, message->topic), message->topic, result, now_ms);
 }
-/* A connection that could not even be opened is missing: what it should get would be acknowledged and gone. */
+/* A channel that failed to open has no capacity. Otherwise inputs would be acknowledged and their outputs lost. */
 static bool lane_has_room(const struct lane *lane)
 {
-    if (lane->is_former) return true;                    /* it gets none */
+    if (lane->is_former) return true; /* A retired channel receives no outputs. */
     if (lane->connection == NULL) return lane->instance->is_closing;
     return !lane->class->is_full(lane->connection);
 }
@@ -244,7 +247,7 @@ bool lane_can_take(void *self)
     const struct lane *lane = self;
     return !pipeline_is_behind(lane->instance->pipeline) && instance_has_room(lane->instance);
 }
-/* What a standby is told is in its journal as it came (follower.c). */
+/* False on a standby, which journals the received records directly (see standby.c). */
 static bool instance_has_followers(const struct instance *instance)
 {
     return instance->following == NULL && (instance->standby != NULL || instance->journal != NULL);
@@ -276,7 +279,8 @@ void lane_tell_unreleased(const struct lane *lane)
     standby_tell(lane->instance, &settled);
     standby_flush(lane->instance);
 }
-/* First who may go on knows that they have arrived, else it would publish them once more. */
+/* Replicates the delivery before sending PUBREL. Otherwise the standby would publish these outputs again after a
+ * takeover. */
 static void lane_settle_outputs(const struct lane *lane)
 {
     struct instance *instance = lane->instance;
@@ -316,7 +320,7 @@ bool lane_take(struct lane *lane, const struct connection_message *message, uint
     instance->input = NULL;
     return true;
 }
-/* Once its outputs have left, and not before. */
+/* Acknowledges an input once it is replicated and its outputs are sent. */
 static void lane_let_go(struct lane *lane, uint64_t ack, bool is_again)
 {
     if (standby_is_holding(lane->instance)) standby_hold_ack(lane, ack, is_again);
@@ -327,7 +331,8 @@ void lane_on_message(void *self, const struct connection_message *message)
 {
     struct lane *lane = self;
     struct instance *instance = lane->instance;
-    if (message->received_ns != lane->received_ns) {     /* not for every message: the clock costs as much as a filter */
+    /* Read the clock once per batch, because that costs as much as evaluating a filter. */
+    if (message->received_ns != lane->received_ns) {
         lane->received_ns = message->received_ns;
         lane->received_wall_ms = clock_event_ms();
     }
@@ -340,7 +345,7 @@ void lane_on_message(void *self, const struct connection_message *message)
     if (instance->has_letters) instance_send_letters(instance);
     lane_let_go(lane, message->ack, !is_new);
 }
-/* It has become more since the last line, which is a while ago. */
+/* True if the counter grew and was last logged over a minute ago. */
 static bool must_say(const struct instance *instance, struct said *said, uint64_t count)
 {
     uint64_t now_ms = uv_now(&instance->thread->loop);
@@ -348,13 +353,13 @@ static bool must_say(const struct instance *instance, struct said *said, uint64_
     *said = (struct said){ .at_ms = now_ms, .count = count };
     return true;
 }
-/* What the program could not do (vpl.md, 11), in numbers since it began. */
+/* Logs the cumulative counts of evaluation errors and exceeded runtime limits. */
 static void limits_say(struct instance *instance)
 {
     const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
     uint64_t reached = c->errors_eval + c->outputs_dropped_topic + c->outputs_dropped_size + instance->forgotten + c->events_early;
     if (!must_say(instance, &instance->limits_said, reached)) return;
-    const char *remedy = instance->forgotten > 0 ? "shorter windows, fewer fields, or more replicas with a partition_key" : "perun trace shows the inputs";
+    const char *remedy = instance->forgotten > 0 ? "use shorter windows, fewer fields, or more replicas with a partition_key" : "run perun trace to inspect the inputs";
     log_event(EVENT_PIPELINE_ERROR, "pipeline=%s evaluations=%" PRIu64 " outputs_without_topic=%" PRIu64 " outputs_too_large=%" PRIu64 " forgotten=%" PRIu64
               " events_early=%" PRIu64 " remedy=%s", log_quote(instance->label), c->errors_eval, c->outputs_dropped_topic, c->outputs_dropped_size,
               instance->forgotten, c->events_early, log_quote(remedy));
@@ -364,14 +369,14 @@ static void dropped_say(struct instance *instance)
     uint64_t dropped = instance_inputs_dropped(instance);
     if (!must_say(instance, &instance->dropped_said, dropped)) return;
     log_event(EVENT_INPUTS_DROPPED, "pipeline=%s inputs=%" PRIu64 " remedy=%s", log_quote(instance->label), dropped,
-              log_quote("publish and subscribe with qos 1, and use client native: then they wait at the broker"));
+              log_quote("publish and subscribe with QoS 1 and use the native client, so that the broker queues the inputs"));
 }
 static void late_say(struct instance *instance)
 {
     const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
     if (!must_say(instance, &instance->late_said, c->events_late)) return;
     log_event(EVENT_EVENTS_LATE, "pipeline=%s events=%" PRIu64 " last_late_by_ms=%" PRIu64 " remedy=%s", log_quote(instance->label), c->events_late,
-              c->last_late_by_ms, log_quote("a larger allowed_lateness, or a smaller max_ahead if clocks go ahead"));
+              c->last_late_by_ms, log_quote("increase allowed_lateness, or decrease max_ahead if device clocks run fast"));
 }
 static void log_mismatches(struct instance *instance)
 {
@@ -387,7 +392,7 @@ static void log_mismatches(struct instance *instance)
                   log_quote(text_builder_cstr(&fix)));
     }
 }
-/* The timer is asked for only when the time changes: mostly one that lies in the future stays as it is. */
+/* Rearms the timer only if the deadline changed, which most batches do not cause. */
 static void instance_set_due(struct instance *instance, uint64_t due_ms)
 {
     if (due_ms == instance->due_ms || instance->is_closing) return;
@@ -432,7 +437,7 @@ void instance_batch_end(struct instance *instance)
 {
     pipeline_batch_end(instance->pipeline);
     if (instance->standby != NULL) standby_tell_hash(instance);
-    flush_followers(instance);                           /* before anything leaves */
+    flush_followers(instance); /* Replicate and journal the inputs before sending their outputs. */
     instance_flush(instance);
     counts_publish(instance);
     if (instance->tracer != NULL) trace_flush(instance);
@@ -478,7 +483,8 @@ void lane_on_room(void *self)
 {
     const struct lane *lane = self;
     struct instance *instance = lane->instance;
-    if (pipeline_is_behind(instance->pipeline)) {        /* it goes on by itself, and takes inputs then */
+    /* The timer finishes the pending work first and then resumes the inputs. */
+    if (pipeline_is_behind(instance->pipeline)) {
         instance_set_due(instance, 0);
         return;
     }
@@ -486,8 +492,9 @@ void lane_on_room(void *self)
         if (instance->lanes[i].connection != NULL && instance->lanes[i].class->is_source) instance->lanes[i].class->resume(instance->lanes[i].connection);
 }
 
-/* ---- outputs that outlive the instance ------------------------------------------------------------------------------------- */
-/* The inputs that caused them are in the state and will not come again: so the next instance publishes them, before its own. */
+/* ---- Pending outputs for the next instance ---- */
+/* Header of a serialized undelivered output. Its input is already part of the state and will not be processed again, so
+ * the next instance publishes the output before its own. */
 struct owed {
     uint64_t number;
     uint32_t connector_bytes, topic_bytes, payload_bytes;
@@ -503,7 +510,8 @@ void owed_write(struct bytes_buffer *out, const char *connector, const struct co
     bytes_buffer_append(out, publication->topic.data, head.topic_bytes);
     bytes_buffer_append(out, publication->payload.data, head.payload_bytes);
 }
-/* Its input comes again, unless it was acknowledged when it came. */
+/* Counts an undelivered output as lost if inputs are acknowledged on arrival. Otherwise its input will be
+ * redelivered. */
 static void instance_leave_output(struct instance *instance)
 {
     bool is_lost = false;
@@ -519,7 +527,8 @@ void lane_on_left(void *self, const struct connection_publication *publication)
         return;
     }
     struct connection_publication left = *publication;
-    if (lane->first != lane->index) left.number = 0;     /* it goes by the first connection to that connector, which counts for itself */
+    /* The output will be resent on the connector's first channel, which has its own numbering. */
+    if (lane->first != lane->index) left.number = 0;
     owed_write(owed, lane->name, &left);
 }
 static uint32_t lane_of_name(const struct instance *instance, struct text connector)
@@ -536,7 +545,7 @@ static void publish_owed(struct instance *instance, struct text connector, const
         return;
     }
     instance->errors_publish++;
-    lane_say_refused(&instance->lanes[0], publication->topic, "the program has no longer the connector that it waited for");
+    lane_say_refused(&instance->lanes[0], publication->topic, "the output's connector was removed from the program");
 }
 bool owed_read(struct bytes *in, struct text *connector, struct connection_publication *out)
 {
@@ -565,7 +574,7 @@ void instance_publish_owed(struct instance *instance)
     bytes_buffer_free(&instance->owed);
 }
 
-/* ---- injection ----------------------------------------------------------------------------------------------------------- */
+/* ---- Injection ---- */
 void instance_inject(struct instance *instance, struct injection *injection)
 {
     uint64_t start_ns = clock_monotonic_ns();

@@ -1,5 +1,5 @@
-/* Making an instance from its specification: compile, resolve parameters, decide which connectors share a connection. Runs on a
- * thread of the pool, so nothing here touches a loop. */
+/* Builds an instance from its assignment. This compiles the program, resolves parameters and assigns connectors to
+ * channels. The code runs on the thread pool and must not use an event loop. */
 
 #include "common/base/limits.h"
 #include "common/base/mem.h"
@@ -10,15 +10,16 @@
 #include "worker/host/trace.h"
 #include "worker/mqtt/options.h"
 
-#define OUTPUTS_AT_ONCE 10000u           /* then those before get out, and other pipelines have their turn */
+/* After this many outputs, the engine yields so that they can be sent and other pipelines can run. */
+#define OUTPUTS_AT_ONCE 10000u
 
-struct making {                          /* what the steps below share */
+struct making {
     struct instance *instance;
     const struct instance_spec *spec;
     struct text_builder *why;
 };
 
-/* ---- the program --------------------------------------------------------------------------------------------------------- */
+/* ---- Compilation ---- */
 static void why_from_diagnostics(struct text_builder *why, const struct diag_list *diagnostics)
 {
     for (uint32_t i = 0; i < diagnostics->count; i++) {
@@ -66,23 +67,23 @@ static int make_program(struct making *m)
     return rc;
 }
 
-/* ---- the classes of connections ------------------------------------------------------------------------------------------ */
+/* ---- Connection classes ---- */
 static const struct connection_class *const classes[] = { &mqtt_native_class, &mqtt_paho_class, &http_class, &console_class, &file_class };
 
-/* NULL if there is none of this type and client; client NULL: the default of the type. */
+/* Returns the matching class, or NULL. A NULL client selects the type's default class. */
 static const struct connection_class *class_find(struct text type, const char *client)
 {
     for (size_t i = 0; i < ARRAY_COUNT(classes); i++)
         if (text_is(type, classes[i]->type) && (client == NULL || strcmp(client, classes[i]->client) == 0)) return classes[i];
     return NULL;
 }
-/* For error texts. */
+/* Returns the list of connector types for error messages. */
 static const char *class_types(void)
 {
     return "mqtt, http, console, file";
 }
 
-/* ---- lanes --------------------------------------------------------------------------------------------------------------- */
+/* ---- Channels ---- */
 static void lane_free(struct lane *lane)
 {
     for (uint32_t i = 0; i < lane->filters_count; i++) free(lane->filters[i].filter);
@@ -97,7 +98,8 @@ static void lane_free(struct lane *lane)
     recent_free(&lane->recent);
     connector_params_free(&lane->params);
 }
-/* Nothing points to a lane before instance_open: the array may grow. Takes `params`. */
+/* Appends a channel and takes ownership of `params`. This reallocates the array, so it is allowed only before
+ * instance_open. */
 static struct lane *lane_add(struct instance *instance, const struct connection_class *class, struct connector_params params, struct text name)
 {
     char *copy = mem_strndup(name.data, name.length);
@@ -108,7 +110,7 @@ static struct lane *lane_add(struct instance *instance, const struct connection_
     instance->lanes_count++;
     return lane;
 }
-/* Connectors that differ only in what belongs to a topic share their connections. */
+/* Finds a channel to share. Connectors share a channel if they differ only in per-topic parameters. */
 static uint32_t lane_find(const struct instance *instance, const struct connection_class *class, const struct connector_params *params)
 {
     static const char *const of_topics[] = { PROGRAM_PARAMS_OF_TOPICS, NULL };
@@ -125,7 +127,7 @@ static int make_lane(struct making *m, struct text name, struct text type, const
         rc = connector_params_add(&resolved, params[i].name, params[i].value, m->spec->secrets_dir, m->why);
     const struct connection_class *class = class_find(type, connector_param(&resolved, "client", NULL));
     if (rc == 0 && (class == NULL || (class->is_local_only && !m->spec->is_local))) {
-        text_append_format(m->why, "type %.*s is not supported here; known: %s", TEXT_ARGS(type), class_types());
+        text_append_format(m->why, "type %.*s is not supported here; known types: %s", TEXT_ARGS(type), class_types());
         rc = ERR_UNSUPPORTED;
     }
     if (rc == 0) {
@@ -168,9 +170,9 @@ static void count_sinks(struct instance *instance)
         }
 }
 
-/* ---- subscriptions ------------------------------------------------------------------------------------------------------- */
-/* Replicas without a partition key take turns: the broker shares the messages out among them. The name of the pipeline is that of
- * the instance without its "#replica". */
+/* ---- Subscriptions ---- */
+/* Appends the $share prefix if needed. Replicas without a partition key use a shared subscription, whose name is based
+ * on the instance name without the "#replica" suffix. */
 static void append_share(struct text_builder *filter, bool is_one_of_many, const struct run_assignment *spec, struct text share)
 {
     const char *number = strrchr(spec->name, '#');
@@ -184,9 +186,9 @@ static bool does_meet(const struct program_subscription *all, const uint32_t *la
         if (lanes[i] == lane && topic_filters_meet(all[i].filter, all[index].filter)) return true;
     return false;
 }
-/* Of a message that several subscriptions of a client match, a broker sends one copy or one for each, as it likes (MQTT 3.1.1 and 5, section
- * 3.3.4), and does not always say for which. So no topic matches two filters of a connection: those that meet have connections of their own.
- * PROGRAM_NONE: there would be too many. */
+/* Chooses a channel for a subscription. Overlapping filters need separate connections. If a message matches several
+ * filters, a broker may send one copy or one per filter, without always identifying the filter (MQTT 3.1.1 and 5,
+ * section 3.3.4). Returns PROGRAM_NONE if too many connections would be needed. */
 static uint32_t lane_for(struct instance *instance, const struct program_subscription *all, const uint32_t *lanes, uint32_t index)
 {
     uint32_t first = instance->lane_of_connector[all[index].connector], count = 0;
@@ -212,7 +214,7 @@ static int make_filters(struct making *m)
         struct text_builder filter = { 0 };
         lanes[i] = lane_for(instance, all, lanes, i);
         if (lanes[i] == PROGRAM_NONE) {
-            text_append_format(m->why, "topic \"%.*s\" and %u others cross each other, which needs a connection for each: take a wider one for some",
+            text_append_format(m->why, "topic filter \"%.*s\" overlaps with %u others, and each needs its own connection; replace some of them with one wider filter",
                                TEXT_ARGS(all[i].filter), LIMIT_CROSSING_FILTERS_MAX);
             rc = ERR_TOO_BIG;
             continue;
@@ -232,12 +234,14 @@ static int make_filters(struct making *m)
     return rc;
 }
 
-/* ---- broker sessions ----------------------------------------------------------------------------------------------------- */
-/* Brokers keep a session by its client id, and admit one connection with it. The next version of the program, wherever it runs, must find
- * the session again, whatever its connectors are called: so the id is the pipeline's. Only where one program needs several is a session told
- * by broker and user (two addresses may lead to one broker), and beside others of these by its filters: a message that waits there for one
- * filter must not come to the streams of another. */
-struct session_key {                     /* hashes; 0: no source */
+/* ---- Broker sessions ---- */
+/* A broker identifies a session by its client id and allows one connection per id. The id is derived from the pipeline
+ * id, so that later versions find the session on any worker, even if connectors are renamed.
+ *
+ * If a program needs several sessions, a hash of the address and user is appended, because two addresses may lead to
+ * one broker. Sessions with the same address and user are distinguished by a hash of their filters. Messages queued for
+ * one filter then cannot reach the streams of another. */
+struct session_key { /* All hashes are 0 if the channel is not a source. */
     uint32_t address, broker, filters;
 };
 static uint32_t hash_of(struct text_builder *text)
@@ -337,7 +341,8 @@ void lane_leave(struct lane *lane)
     }
     free(filters);
 }
-/* Whatever the address: two names may lead to one broker, and there the session would be the one in use. */
+/* Returns the channel with the same client id as `before`, or adds a retired channel. The address is ignored, because
+ * two addresses may lead to the same broker and therefore to the same session. */
 static struct lane *lane_with_session(struct instance *instance, const struct lane *before)
 {
     for (uint32_t i = 0; i < instance->lanes_count; i++)
@@ -356,7 +361,8 @@ static struct text without_share(const char *filter)
     if (text_starts_with(rest, "$share/") && text_cut(text_slice(rest.data + 7, rest.length - 7), '/', &share, &rest)) return rest;
     return text_of(filter);
 }
-/* What the session of `lane` keeps for `from` is also what waits for the subscriptions of now that are the same, by whatever connection. */
+/* Routes the messages that the session of `channel` queued for the filters of `from` to the identical current
+ * subscriptions, even if those now use another channel. */
 static void inherit_waiting(struct instance *next, const struct lane *lane, const struct lane *from)
 {
     for (uint32_t k = 0; k < next->lanes_count; k++) {
@@ -367,7 +373,7 @@ static void inherit_waiting(struct instance *next, const struct lane *lane, cons
                     pipeline_set_former(next->pipeline, k, without_share(heir->filters[i].filter), lane->index);
     }
 }
-/* The first connection with subscriptions that has this broker, else that has this name; or NULL. */
+/* Returns the first source channel with this broker, or else the first with this name, or NULL. */
 static const struct lane *source_like(const struct instance *instance, uint32_t broker, const char *name)
 {
     const struct lane *named = NULL;
@@ -382,7 +388,7 @@ static const struct lane *source_of(const struct instance *instance, const struc
 {
     return input->kind == PROGRAM_INPUT_FROM ? &instance->lanes[instance->lane_of_connector[input->from.connector]] : NULL;
 }
-/* What a stream reads now, by the same input, that read the broker `origin` before; or NULL. */
+/* Finds a stream input that previously read from the broker `origin` and returns its new channel, or NULL. */
 static const struct lane *source_in_place(const struct instance *next, const struct instance *before, uint32_t origin)
 {
     const struct program *old = before->program, *program = next->program;
@@ -394,8 +400,11 @@ static const struct lane *source_in_place(const struct instance *next, const str
         }
     return NULL;
 }
-/* Whose streams get what waits in the session of `from`: those of the same broker and user; else of the same connector, which has another address now;
- * else of the connector that its streams read instead; else of another user of its broker whom the update brings. */
+/* Returns the broker whose streams receive the messages left in the session of `from`. In order of preference:
+ * 1. The same broker and user.
+ * 2. The same connector at its new address.
+ * 3. The connector that the same streams now read from.
+ * 4. A user of the same broker that the update adds. */
 static uint32_t origin_of(const struct instance *next, const struct instance *before, const struct lane *from)
 {
     const struct lane *owner = source_like(before, from->origin, from->name);
@@ -415,7 +424,8 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
         if (from->filters_count + from->former_filters_count == 0 || (from->is_former && from->is_drained)) continue;
         struct lane *lane = lane_with_session(next, from);
         if (lane->is_former) lane->origin = origin_of(next, before, from);
-        bool is_there = from->has_session && from->broker == lane->broker;               /* another broker never had it */
+        /* A different broker is not expected to have the session. */
+        bool is_there = from->has_session && from->broker == lane->broker;
         lane->has_session |= is_there;
         lane->may_leave_session |= from->may_leave_session || (from->has_session && !is_there);
         if (is_there) inherit_waiting(next, lane, from);
@@ -425,14 +435,15 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
     tell_origins(next);
 }
 
-/* ---- dead letters -------------------------------------------------------------------------------------------------------- */
+/* ---- Dead letters ---- */
 static uint32_t connector_index(const struct program *program, const char *name)
 {
     for (uint32_t i = 0; i < program->connectors_count; i++)
         if (text_is(program->connectors[i].name, name)) return i;
     return PROGRAM_NONE;
 }
-/* The group's: by a connector of the program, or else by one of the cluster that gets a lane for this alone. */
+/* Finds the channel for the pipeline group's dead letters. A cluster connector that the program does not use may need a
+ * new channel. */
 static int make_group_dead_letter(struct making *m, uint32_t *lane)
 {
     const struct run_assignment *spec = m->spec->spec;
@@ -460,7 +471,8 @@ static const char *connector_dead_letter_topic(const struct program_connector *c
     }
     return NULL;
 }
-/* Where outputs go that `lane` does not take: as the inputs of its own connector, or of the first one that has dead letters. */
+/* Returns the dead-letter target for the channel's refused outputs. Prefers the target of its own connector, then that
+ * of the first connector that has one. */
 static const struct dead_letter_target *outputs_dead_letter(const struct instance *instance, uint32_t lane)
 {
     const struct dead_letter_target *found = NULL;
@@ -497,7 +509,7 @@ static int make_dead_letters(struct making *m)
     return 0;
 }
 
-/* ---- all together -------------------------------------------------------------------------------------------------------- */
+/* ---- Creating and freeing instances ---- */
 static void make_identity(struct instance *instance, const struct instance_spec *from)
 {
     const struct run_assignment *spec = from->spec;
@@ -518,7 +530,7 @@ static void make_identity(struct instance *instance, const struct instance_spec 
     text_append_format(&label, "%s%s%s", spec->group, spec->group[0] == '\0' ? "" : "/", spec->name);
     instance->label = text_builder_take(&label);
 }
-/* What the pipeline says goes before what its worker does by itself. */
+/* The pipeline's state_disk setting overrides the worker's default. */
 static void make_disk(struct instance *instance, const struct instance_spec *from)
 {
     struct text disk = text_of(from->spec->state_disk);
@@ -527,7 +539,8 @@ static void make_disk(struct instance *instance, const struct instance_spec *fro
     instance->is_state_synced = is_asked ? text_is(disk, "sync") : from->is_state_synced;
     instance->lacks_disk = is_asked && from->state_dir == NULL && instance->has_memory;
 }
-/* Its replicas change their number one after the other, and begin anew. */
+/* Builds an instance for a program that cannot use a rescale barrier. Its replicas switch one at a time, and their
+ * state is reset. */
 static int create_without_cut(struct instance **out, const struct instance_spec *spec, const char *lack, struct text_builder *why)
 {
     struct run_assignment assignment = *spec->spec;
@@ -563,7 +576,7 @@ void instance_free(struct instance *instance)
 {
     if (instance == NULL) return;
     follower_link_drop_deaf(instance);
-    journal_close(instance);                                /* of a standby that is none any more */
+    journal_close(instance); /* A discarded standby may still have an open journal. */
     if (instance->dead_letters != NULL)
         for (uint32_t i = 0; i < instance->program->connectors_count; i++) free(instance->dead_letters[i].topic);
     free(instance->dead_letters);

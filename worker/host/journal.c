@@ -1,3 +1,4 @@
+/* Writes, compacts and replays journals. A journal file is a header followed by checksummed blocks of records. */
 #include "worker/host/journal.h"
 
 #include <errno.h>
@@ -13,42 +14,43 @@
 #include "worker/host/memory_copy.h"
 
 #define JOURNAL_MAGIC UINT64_C(0x324c4e4a4e555250)       /* "PRUNJNL2" */
-#define ANEW_BYTES (64u << 20)           /* then a new state is shorter, unless it has a quarter of that itself */
+/* The journal is compacted at this size, provided that it is at least four times as large as its snapshot. */
+#define ANEW_BYTES (64u << 20)
 #define SYNC_MS 1000u
-#define AGAIN_MS 60000u                  /* after an error: the disk may have room again */
+#define AGAIN_MS 60000u /* Retry interval after a write error, such as a full disk. */
 
 #define BOOT_BYTES 40u
 struct head {
     uint64_t magic, epoch;
-    char boot[BOOT_BYTES];               /* of the kernel that has what was written and not synced */
+    char boot[BOOT_BYTES]; /* The kernel's boot id. Unsynced writes may be lost if it has changed. */
     uint64_t flags;
 };
 enum {
-    OF_STANDBY = 1,                      /* written by a standby that has not taken over */
-    SYNCED = 2,                          /* every block was synced when it was written */
-    HANDED_OVER = 4,                     /* another worker fetched this state and may have processed more inputs */
+    OF_STANDBY = 1, /* Written by a standby that has not taken over. */
+    SYNCED = 2, /* Every block was synced when it was written. */
+    HANDED_OVER = 4, /* Another worker fetched this state and may have processed more inputs. */
 };
-struct block {                           /* what one turn has told */
+struct block { /* Header of the records that one flush wrote. */
     uint32_t length, crc;
 };
-struct journal_file {                    /* written by another thread */
+struct journal_file { /* A snapshot file that is written on the thread pool. */
     struct head head;
-    int fd;                              /* without a name yet; -1: it failed, or is the journal now */
+    int fd; /* An unnamed file, or -1 after a failure or once the journal has adopted the file. */
     uint64_t bytes;
     char folder[];
 };
-static const struct block the_end = { .crc = 0x21444e45 };               /* nothing is missing */
+static const struct block the_end = { .crc = 0x21444e45 }; /* Marks a cleanly closed journal. */
 struct journal {
     struct instance *instance;
-    struct memory_copy *copy;            /* of a large state, for the next file; NULL: none is under way */
-    struct journal_file *fresh;          /* that file; the copy's */
-    bool has_since;                      /* the copy was made before the block that is written now */
-    struct bytes_buffer since;           /* blocks that are in the present file and shall be in the next one, too */
-    bool fails_aside;                    /* the last copy came to nothing: the next one is written at once */
-    int fd;                              /* -1: the disk does not take it */
-    struct bytes_buffer out;             /* a block */
-    uint64_t bytes, state_bytes;         /* written; of these, the first block */
-    bool is_dirty;                       /* since the last sync */
+    struct memory_copy *copy; /* The forked snapshot for a compaction in progress, or NULL. */
+    struct journal_file *fresh; /* The file being written. Owned by `snapshot`. */
+    bool has_since; /* The current block is newer than the forked snapshot. */
+    struct bytes_buffer since; /* Blocks written since the fork, which must also be appended to the new file. */
+    bool fails_aside; /* The last forked snapshot failed, so the next snapshot is written inline. */
+    int fd; /* -1 after a write error. */
+    struct bytes_buffer out; /* The block being assembled. */
+    uint64_t bytes, state_bytes; /* Size of all blocks, and of the snapshot block alone. */
+    bool is_dirty; /* Data was written since the last sync. */
     uv_timer_t timer;
 };
 
@@ -66,7 +68,7 @@ static void read_boot(char boot[BOOT_BYTES])
     (void)fclose(file);
 }
 
-/* ---- writing ---------------------------------------------------------------------------------------------------------------- */
+/* ---- Writing ---- */
 static uint64_t flags_of(const struct instance *instance)
 {
     return (instance->following != NULL ? OF_STANDBY : 0) | (instance->is_state_synced ? SYNCED : 0);
@@ -83,7 +85,7 @@ static void begin_block(struct journal *j)
 }
 static void on_sync_timer(uv_timer_t *timer);
 
-/* What was written is on the disk at once, or within a second. */
+/* Syncs immediately or schedules a sync within 1 s, depending on the configuration. */
 static bool sync_written(struct journal *j, int fd)
 {
     if (j->instance->is_state_synced) return fdatasync(fd) == 0;
@@ -106,17 +108,17 @@ static void on_begin_again(uv_timer_t *timer);
 
 static void drop_copy(struct journal *j)
 {
-    memory_copy_forget(j->copy);         /* its file has no name, and ends with it */
+    memory_copy_forget(j->copy); /* The unnamed file is deleted automatically. */
     j->copy = NULL;
     j->has_since = false;
     bytes_buffer_free(&j->since);
 }
-/* What is in the file would be a state of the past. */
+/* Handles a write error. Removes the journal, which would become stale, and schedules a retry. */
 static void give_up(struct journal *j)
 {
     drop_copy(j);
     log_event(EVENT_JOURNAL_FAILED, "pipeline=%s folder=%s cause=%s remedy=%s", log_quote(j->instance->label), log_quote(j->instance->state_dir),
-              log_quote(strerror(errno)), log_quote("make room there, or mend the disk: it is tried again each minute"));
+              log_quote(strerror(errno)), log_quote("free disk space or repair the disk; the write is retried every minute"));
     journal_remove(j->instance->state_dir, j->instance->pipeline_id);
     if (j->fd >= 0) (void)close(j->fd);
     j->fd = -1;
@@ -124,7 +126,7 @@ static void give_up(struct journal *j)
     bytes_buffer_free(&j->out);
     (void)uv_timer_start(&j->timer, on_begin_again, AGAIN_MS, 0);
 }
-/* The former file counts until the new one is whole, and gets its name. */
+/* Atomically replaces the journal with a complete new file. */
 static bool replace_with(const struct instance *instance, const struct text_builder *fresh)
 {
     OWNED(text_builder) path = { 0 };
@@ -150,7 +152,7 @@ static bool begin(struct journal *j)
     j->fails_aside = false;
     return is_written;
 }
-/* ---- the same for a large state: inputs go on, into the present file, until the next one is there ------------------------------ */
+/* ---- Background compaction. Inputs are appended to the old file until the new one is ready. ---- */
 static void store(void *place, struct bytes bytes)
 {
     struct journal_file *fresh = place;
@@ -197,7 +199,7 @@ static bool replace_with_nameless(const struct journal *j, int fd)
     (void)unlink(text_builder_cstr(&fresh));
     return linkat(AT_FDCWD, from, AT_FDCWD, text_builder_cstr(&fresh), AT_SYMLINK_FOLLOW) == 0 && replace_with(j->instance, &fresh);
 }
-/* It is the journal from now on, with what has come since. */
+/* Appends the blocks written since the snapshot and makes the new file the journal. */
 static bool adopt(struct journal *j, struct journal_file *fresh)
 {
     if (fresh->fd < 0 || !file_write(fresh->fd, j->since.data, j->since.length) || !sync_written(j, fresh->fd) || !replace_with_nameless(j, fresh->fd))
@@ -216,7 +218,7 @@ static void on_stored(void *self, struct bytes_buffer *bytes)
     j->fails_aside = bytes == NULL || !adopt(j, j->fresh);
     bytes_buffer_free(&j->since);
 }
-/* False: it is to be done at once. */
+/* Starts a background compaction unless one is running. Returns false if the caller must compact inline. */
 static bool begin_aside(struct journal *j)
 {
     if (j->copy != NULL || j->fails_aside) return j->copy != NULL;
@@ -232,10 +234,10 @@ static void on_begin_again(uv_timer_t *timer)
     if (!begin(j)) give_up(j);
 }
 
-/* ---- in the hands of the disk, once a second -------------------------------------------------------------------------------- */
+/* ---- Periodic sync ---- */
 struct sync {
     uv_fs_t request;
-    int fd;                              /* its own: the journal may begin anew meanwhile */
+    int fd; /* A duplicate descriptor, because compaction may close the original. */
 };
 static void on_synced(uv_fs_t *request)
 {
@@ -253,10 +255,10 @@ static void on_sync_timer(uv_timer_t *timer)
     if (sync->fd < 0 || uv_fs_fdatasync(timer->loop, &sync->request, sync->fd, on_synced) != 0) free(sync);
 }
 
-/* ---- the data path ---------------------------------------------------------------------------------------------------------- */
+/* ---- Data path ---- */
 static void go_on(struct journal *j)
 {
-    uint64_t flags = flags_of(j->instance);                 /* it has taken over */
+    uint64_t flags = flags_of(j->instance); /* Clear the standby flag after a takeover. */
     if (j->fd >= 0 && pwrite(j->fd, &flags, sizeof flags, offsetof(struct head, flags)) != sizeof flags) give_up(j);
 }
 void journal_open(struct instance *instance)
@@ -318,7 +320,7 @@ void journal_close(struct instance *instance)
     uv_close((uv_handle_t *)&j->timer, on_closed);
 }
 
-/* ---- reading ---------------------------------------------------------------------------------------------------------------- */
+/* ---- Reading ---- */
 void journal_remove(const char *state_dir, const char *pipeline_id)
 {
     OWNED(text_builder) path = { 0 };
@@ -341,14 +343,16 @@ void journal_mark_handed_over(const char *state_dir, const char *pipeline_id, ui
 }
 enum ending { ENDING_CLOSED, ENDING_CUT, ENDING_DAMAGED };
 
-/* A block that is not all there is what the process was writing when it died. Nothing that it caused had left. */
+/* Reads one block, or returns false and sets *ending. A truncated block results from a crash during the write. It can
+ * be ignored, because none of its outputs were sent. */
 static bool read_block(FILE *file, struct bytes_buffer *content, enum ending *ending)
 {
     struct block block;
     content->length = 0;
     *ending = ENDING_CUT;
     if (fread(&block, sizeof block, 1, file) != 1) return false;
-    bool is_nothing = block.length == 0 && block.crc == 0;       /* a disk that lost its power leaves zeros */
+    /* A power failure can leave zeros at the end of the file. */
+    bool is_nothing = block.length == 0 && block.crc == 0;
     *ending = memcmp(&block, &the_end, sizeof block) == 0 ? ENDING_CLOSED : is_nothing ? ENDING_CUT : ENDING_DAMAGED;
     if (block.length == 0 || block.length > LIMIT_STATE_WRITTEN_BYTES_MAX + ANEW_BYTES) return false;
     content->length = fread(bytes_buffer_reserve(content, block.length), 1, block.length, file);
@@ -362,7 +366,7 @@ static int read_blocks(FILE *file, struct instance *instance, enum ending *endin
     int rc = 0;
     while (rc == 0 && read_block(file, &content, ending)) rc = instance_follow(instance, bytes_buffer_view(&content), &known, why);
     if (known > 0) return 0;
-    if (rc == 0) text_append_cstr(why, "its journal is damaged");
+    if (rc == 0) text_append_cstr(why, "the journal is damaged");
     return ERR_CORRUPT;
 }
 int journal_read(struct instance *instance, const char *state_dir, uint64_t epoch, struct text_builder *why)
@@ -383,10 +387,10 @@ int journal_read(struct instance *instance, const char *state_dir, uint64_t epoc
     (void)fclose(file);
     read_boot(boot);
     if (rc == 0 && why->length == 0 && (head.flags & HANDED_OVER) != 0)
-        text_append_cstr(why, "resumed from before an interrupted move: any inputs that the target took are missing");
+        text_append_cstr(why, "resumed from the state before an interrupted migration; any inputs that the target processed are missing");
     if (rc != 0 || why->length > 0 || ending == ENDING_CLOSED) return rc;
     bool is_complete = (head.flags & SYNCED) != 0 && ending == ENDING_CUT;
-    if (memcmp(boot, head.boot, sizeof boot) != 0 && !is_complete) text_append_cstr(why, "the machine went down, and with it up to a second of inputs");
-    else if (ending == ENDING_DAMAGED) text_append_cstr(why, "its journal is damaged: the inputs from there on are missing");
+    if (memcmp(boot, head.boot, sizeof boot) != 0 && !is_complete) text_append_cstr(why, "the machine restarted; up to 1 s of inputs may be missing");
+    else if (ending == ENDING_DAMAGED) text_append_cstr(why, "the journal is damaged; the inputs after the damaged block are missing");
     return rc;
 }

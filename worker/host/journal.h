@@ -1,6 +1,9 @@
-/* What a pipeline remembers, on the disk of its worker: a state and the inputs since then, written before what they caused leaves. It is in the hands
- * of the kernel then, so the process may die at any moment; a power cut takes the last second, or nothing with --state-sync. Whoever goes on from it
- * takes the inputs as a standby does (follower.h). A standby has a journal, too, written before it answers: so both may die at once. */
+/* The journal stores a pipeline's state on disk as a snapshot followed by the later inputs. An input is written before
+ * its outputs are sent, so a process crash loses nothing. A power failure loses up to 1 s of inputs, or none with
+ * --state-sync.
+ *
+ * Recovery replays the records like a standby (see standby.h). A standby journals records before it acknowledges them,
+ * so the state survives a simultaneous crash of both workers. */
 #pragma once
 
 #include "worker/host/input_log.h"
@@ -8,24 +11,27 @@
 
 struct journal_file;
 
-/* ---- data thread ---- */
-/* Instead of what is there; no effect without instance->state_dir, or memory. A standby that has taken over goes on with the one that it has. */
+/* ---- Data thread ---- */
+/* Starts a new journal that replaces any existing file. A standby that has taken over continues its current journal.
+ * Does nothing for a stateless pipeline or without instance->state_dir. */
 void journal_open(struct instance *instance);
-/* The same with a file that has all of it already, if that is not NULL. */
+/* Like journal_open, but adopts a snapshot from journal_file_write if `file` is not NULL. */
 void journal_open_with(struct instance *instance, struct journal_file *file);
-/* Of a standby: `records` are in its engine. The first call opens it, with all that is there. */
+/* Appends records that a standby has already applied. The first call opens the journal with a snapshot instead. */
 void journal_follow(struct instance *instance, struct bytes records);
-/* The rest only if instance->journal is there. */
+/* Buffers a record. journal_append and journal_flush require instance->journal to be set. */
 void journal_tell(struct instance *instance, const struct input_record *record);
-void journal_flush(struct instance *instance);           /* one write for all that was told */
-void journal_close(struct instance *instance);           /* the file stays; no effect if there is none */
+void journal_flush(struct instance *instance); /* Writes all buffered records as one block. */
+void journal_close(struct instance *instance); /* Leaves the file on disk. Does nothing if no journal is open. */
 
-/* ---- any thread ---- */
-/* The beginning of a journal, without a name yet, of an instance that nobody else uses meanwhile. The caller owns it; NULL: it has no journal. */
+/* ---- Any thread ---- */
+/* Writes a snapshot to an unnamed file, which the caller owns. Requires exclusive access to the instance. Returns NULL
+ * if there is no state directory. */
 struct journal_file *journal_file_write(const struct instance *instance);
-void journal_file_free(struct journal_file *file);       /* NULL is ignored */
-/* An instance that is not open takes all that is there of `epoch` or a later one; of a standby only if that is `epoch`: then it has taken over, as
- * the coordinators say. ERR_NOT_FOUND: nothing; ERR_CORRUPT: nothing good. *why: what is missing, if anything is. */
+void journal_file_free(struct journal_file *file); /* Accepts NULL. */
+/* Replays a journal of `epoch` or later into an unopened instance. A standby's journal must match `epoch` exactly,
+ * which shows that the coordinators promoted that standby. Returns ERR_NOT_FOUND if no journal matches and ERR_CORRUPT
+ * if it is unusable. On success, *why describes any inputs that may be missing. */
 MUST_CHECK int journal_read(struct instance *instance, const char *state_dir, uint64_t epoch, struct text_builder *why);
 void journal_remove(const char *state_dir, const char *pipeline_id);
 /* Records that another worker fetched the state for `to_epoch`. journal_read then reports that inputs may be missing.

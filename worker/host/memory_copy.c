@@ -1,3 +1,4 @@
+/* Takes snapshots in a forked child and collects the result on the thread pool. */
 #include "worker/host/memory_copy.h"
 
 #include "common/base/mem.h"

@@ -1,24 +1,26 @@
-/* What an instance remembers, as who begins to follow it needs it (following_begin), written while the data thread goes on: by a copy of the process
- * (common/base/process_copy.h). Data thread. */
+/* Runs instance_write_snapshot in a forked child, so that the data thread keeps processing while a large state is
+ * serialized. Data thread only. */
 #pragma once
 
 #include "worker/host/instance.h"
 
-#define MEMORY_SMALL_BYTES (1u << 20)    /* written or read in a few milliseconds */
+#define MEMORY_SMALL_BYTES (1u << 20) /* A smaller state takes only a few milliseconds to write or read inline. */
 
 struct memory_copy;
 struct memory_copy_events {
     void *self;
-    /* `bytes` can be taken. NULL: it failed. What the instance has done since memory_copy_begin is not in them. */
+    /* Receives the snapshot as of fork_snapshot_begin, or NULL on failure. The callback may take ownership of the
+     * buffer. */
     void (*done)(void *self, struct bytes_buffer *bytes);
-    /* Before that, in another thread: puts the bytes somewhere. Both are NULL if nobody wants that. */
+    /* Stores the snapshot before `done` is called. Runs on the thread pool. `store` and `drop` may both be NULL. */
     void (*store)(void *place, struct bytes bytes);
-    void (*drop)(void *place);           /* at the end, in any case */
+    void (*drop)(void *place); /* Frees `target`. Called last, even after a failure or cancellation. */
     void *place;
 };
 
-/* NULL, and `place` is left: there is so little that it is better written at once, or the system has no room for another process. */
+/* Starts a snapshot. Returns NULL if the state is small or the fork fails. The caller then still owns `target` and
+ * should write the snapshot inline. */
 struct memory_copy *memory_copy_begin(struct instance *instance, const struct memory_copy_events *events);
-void memory_copy_forget(struct memory_copy *copy);       /* done is not called; NULL is ignored */
-/* As bytes_buffer_free, but much by another thread: 100 MB take the kernel some milliseconds. */
+void memory_copy_forget(struct memory_copy *copy); /* Suppresses the `done` callback. Accepts NULL. */
+/* Frees a buffer, using the thread pool if it is large. Unmapping 100 MB takes several milliseconds. */
 void memory_free_aside(uv_loop_t *loop, struct bytes_buffer *bytes);

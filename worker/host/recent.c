@@ -1,10 +1,11 @@
+/* Implements the dedup window as a ring buffer of input fingerprints. */
 #include "worker/host/recent.h"
 
 #include "common/base/mem.h"
 #include "worker/engine/key.h"
 
 #define SIZE_FIRST 256u
-#define SIZE_KEPT 4096u                  /* a larger one was for a burst */
+#define SIZE_KEPT 4096u /* A larger ring shrinks again after a burst. */
 
 static uint64_t mark_of(uint16_t id, struct text topic, struct bytes payload)
 {
@@ -14,7 +15,8 @@ static uint64_t *at(const struct recent *recent, uint32_t position)
 {
     return &recent->inputs[position & (recent->size - 1)];
 }
-/* An id is used again once its message is acknowledged: the newest with it counts. */
+/* True if the window contains the input. Packet ids are reused after acknowledgement, so the search stops at the newest
+ * input with the same id. */
 static bool has_come(struct recent *recent, uint64_t mark)
 {
     uint32_t expected_back = recent->next - recent->expected;
@@ -79,7 +81,7 @@ void recent_forget(struct recent *recent, uint64_t kept)
     if (recent->size > SIZE_KEPT && recent->count <= recent->size / 8) resize(recent, recent->size / 4);
 }
 
-/* The oldest first. */
+/* Serializes the window, oldest input first. */
 void recent_write(const struct recent *recent, struct bytes_buffer *out)
 {
     bytes_buffer_append(out, &recent->count, sizeof recent->count);

@@ -1,7 +1,10 @@
-/* Inputs of a broker session that a pipeline has taken lately. What a broker does not know to be acknowledged it sends again, marked as a repetition and
- * with the same packet id (MQTT 5, section 4.4): in the state of a pipeline it must not count twice. How many can be under way? As many as there are
- * packet ids: mosquitto 2.0.11 sends thousands beyond the receive maximum once it has a queue. So an input is known until the broker has read its
- * acknowledgement (connection_events.on_inputs_known). Pure. */
+/* The dedup window records recently processed inputs of a broker session, so that a stateful pipeline does not apply
+ * them twice. A broker redelivers unacknowledged messages with the DUP flag and the same packet id (MQTT 5, section
+ * 4.4).
+ *
+ * Only the packet id range bounds the window, because Mosquitto 2.0.11 exceeds the Receive Maximum by thousands when it
+ * has a backlog. An input stays in the window until the broker has read its acknowledgement
+ * (connection_events.on_acks_confirmed). Not thread-safe. */
 #pragma once
 
 #include <stdbool.h>
@@ -10,26 +13,28 @@
 #include "common/base/bytes.h"
 #include "common/base/text.h"
 
-#define RECENT_INPUTS_MAX 65536u         /* beyond it the oldest is forgotten */
+#define RECENT_INPUTS_MAX 65536u /* The oldest input is evicted at this limit. */
 
-struct recent {                          /* zeroed is empty */
-    uint64_t *inputs;                    /* a ring: 48 bits of a hash, 16 of the packet id */
-    uint32_t size;                       /* of the ring, a power of 2; 0: none */
+struct recent { /* A zeroed struct is empty. */
+    uint64_t *inputs; /* Ring buffer. Each element has a 48-bit hash and a 16-bit packet id. */
+    uint32_t size; /* Capacity of the ring, which is 0 or a power of 2. */
     uint32_t count;
-    uint32_t next;                       /* where the next one goes, modulo size */
-    uint32_t expected;                   /* after the last one that came again: they come in the order of the first time */
-    uint32_t earlier;                    /* how far those of earlier connections go */
-    bool has_order;                      /* one of them came again on this connection, so `expected` is the next */
+    uint32_t next; /* Next write position, modulo `size`. */
+    uint32_t expected; /* Position of the next expected duplicate. Redeliveries keep their original order. */
+    uint32_t earlier; /* Position at which the current connection's inputs start. */
+    bool has_order; /* A duplicate was matched on this connection, so `expected` is reliable. */
 };
 
-/* False: it is taken now. True: it was, and comes again; nothing has changed. */
+/* Returns true if the input is a duplicate. Otherwise adds it to the window and returns false. */
 bool recent_take(struct recent *recent, uint16_t id, struct text topic, struct bytes payload, bool is_duplicate);
-/* RabbitMQ numbers what it sends again anew. Then the content tells whether it came on an earlier connection, and is taken: in their order, or if there is
- * only one like that. Of several equal events none is left out, so they may count twice. */
+/* Marks the start of a new connection's inputs. */
 void recent_on_connected(struct recent *recent);
+/* Detects a duplicate by its content, for brokers such as RabbitMQ that renumber redeliveries. The input must match the
+ * next expected input, or exactly one input, of an earlier connection. An ambiguous match returns false, so identical
+ * events may be counted twice but are never dropped. */
 bool recent_came_before(struct recent *recent, struct text topic, struct bytes payload);
-/* All but the newest `kept` do not come again. */
+/* Removes all but the newest `kept` inputs. */
 void recent_forget(struct recent *recent, uint64_t kept);
 void recent_write(const struct recent *recent, struct bytes_buffer *out);
-bool recent_read(struct recent *recent, struct bytes *in);       /* false: it is something else */
+bool recent_read(struct recent *recent, struct bytes *in); /* Returns false if the data is malformed. */
 void recent_free(struct recent *recent);

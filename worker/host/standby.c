@@ -1,3 +1,4 @@
+/* Replicates a primary's inputs to its standby and defers their effects until the standby acknowledges them. */
 #include "worker/host/standby.h"
 
 #include <inttypes.h>
@@ -12,67 +13,72 @@
 #include "worker/host/follower.h"
 #include "worker/host/memory_copy.h"
 
-#define AGAIN_FIRST_MS 20u               /* the other one has just been told, and compiles */
+#define AGAIN_FIRST_MS 20u /* Short, because a newly assigned standby only needs time to compile. */
 #define AGAIN_MAX_MS 2000u
 #define HANDSHAKE_MS 2000u
 #define LAST_LOOK_MS 50u
-#define COPY_SILENCE_MS 30000u           /* while it reads a large state */
-#define ALONE_MS 5000u                   /* between two looks whether there are coordinators at all */
-#define NEARLY_THERE 256u                /* records behind: from here on it keeps up */
-#define LARGE_COPIES_MAX 2u              /* of a thread at a time: each needs the memory once more */
-#define PIECE_BYTES (256u << 10)         /* of a large state: other pipelines have their turn in between */
-#define GATHER_MS 5u                     /* what no result waits for goes with the next one that does, or after so long, */
-#define GATHER_ACKS 8u                   /* or when so many inputs wait: a broker has 20 under way, as a rule */
-#define GATHER_PAUSE_MS 1000u            /* after inputs waited in vain: their broker may send no more before it has their acknowledgements */
-#define BEHIND_BYTES_MAX (64u << 20)     /* further behind: a new copy is cheaper */
+#define COPY_SILENCE_MS 30000u /* Timeout while the standby loads the snapshot. */
+#define ALONE_MS 5000u /* Interval between attempts to continue without a lost standby. */
+#define NEARLY_THERE 256u /* A standby that lags by fewer records is considered caught up. */
+#define LARGE_COPIES_MAX 2u /* Concurrent transfers per thread. Each needs a second copy of the state in memory. */
+#define PIECE_BYTES (256u << 10) /* Large snapshots are sent in chunks, so that other pipelines can run in between. */
+#define GATHER_MS 5u /* Maximum delay for records that no output depends on. */
+#define GATHER_ACKS 8u /* Flush when this many input acknowledgements are deferred. A typical broker window is 20. */
+/* How long acknowledgement batching is disabled after a batch timed out. The broker may be waiting for the
+ * acknowledgements. */
+#define GATHER_PAUSE_MS 1000u
+#define BEHIND_BYTES_MAX (64u << 20) /* With more lag than this, a new snapshot is cheaper. */
 
 enum standby_phase {
     STANDBY_NONE,
-    STANDBY_WAITING,                     /* to dial again */
+    STANDBY_WAITING, /* Waiting to reconnect. */
     STANDBY_DIALLING,
-    STANDBY_COPYING,                     /* it reads the state, and what has come since */
-    STANDBY_JOINING,                     /* what leaves is held from now on; nobody counts on the copy yet */
-    STANDBY_IN_SYNC,                     /* told: it may be given the pipeline at any moment */
-    STANDBY_LOST,                        /* and perhaps has been: nothing leaves until the coordinators say that it is no standby, or the fence stands */
+    STANDBY_COPYING, /* The standby is loading the snapshot and the records after it. */
+    STANDBY_JOINING, /* Outputs are deferred, but the standby is not yet eligible for takeover. */
+    STANDBY_IN_SYNC, /* The standby was reported as in sync and may take over at any time. */
+    STANDBY_LOST, /* The standby may have taken over. Outputs stay deferred until the standby is removed or fenced. */
 };
 struct standby {
     struct instance *instance;
     uint64_t epoch;
     char *url;
-    uint32_t silence_ms;                 /* without an answer while something waits for it */
+    uint32_t silence_ms; /* Timeout for the standby's acknowledgements. */
     enum standby_phase phase;
     struct tcp_link *link;
     struct tls_context *tls;
     uv_timer_t timer;
-    uv_timer_t soon;                     /* the next write: of what is gathered, or of a piece of the state */
-    bool is_urgent;                      /* more than acknowledgements waits for what is gathered */
+    uv_timer_t soon; /* Triggers the write of a batch or of the next snapshot chunk. */
+    bool is_urgent; /* The current batch delays more than input acknowledgements. */
     uint32_t gathered_acks;
-    uint64_t gather_from_ms;             /* loop time */
-    uint32_t failures;                   /* in a row */
-    struct bytes_buffer in;              /* of the answer to the handshake, or of a number */
+    uint64_t gather_from_ms; /* Loop time from which acknowledgements may be batched again. */
+    uint32_t failures; /* Consecutive connection failures. */
+    struct bytes_buffer in; /* A partial handshake response or acknowledgement. */
     size_t scanned;
-    uint64_t sent, known;                /* records, and those in its engine */
-    uint64_t joined_at;                  /* sent, when the first output was held */
+    uint64_t sent, known; /* Number of records sent to the standby and applied by it. */
+    uint64_t joined_at; /* Value of `sent` when deferring started. */
     bool may_fence, is_fencing;
-    uint64_t warned_at;                  /* sent, when it was told to look for a fence before it takes over; 0: it was not */
-    uint64_t looked_at;                  /* known, when the timer was set */
-    uint64_t timed, timed_ns;            /* sent, and when; 0: no answer is being timed */
-    uint64_t hash;                       /* told last */
+    /* Value of `sent` after the INPUT_FENCE record that makes the standby check for a fence, or 0 if that record was
+     * not sent. */
+    uint64_t warned_at;
+    uint64_t looked_at; /* Value of `acked` when the timeout started. */
+    /* Record count and send time of the current latency sample. `timed` is 0 if there is no sample. */
+    uint64_t timed, timed_ns;
+    uint64_t hash; /* The last output hash that was sent. */
     size_t copied_bytes;
-    struct memory_copy *copy;            /* of a large state, under way; NULL: none is */
-    struct bytes_buffer state, later;    /* that copy, going out in pieces, and what was told since it was made */
+    struct memory_copy *copy; /* The forked snapshot in progress, or NULL. */
+    struct bytes_buffer state, later; /* The large snapshot being sent, and the records queued since it was taken. */
     size_t state_from;
-    bool has_turn;                       /* it counts in data_thread.large_copies */
-    struct bytes_buffer held;            /* of struct held, each with its bytes */
+    bool has_turn; /* This transfer is counted in data_thread.large_snapshots. */
+    struct bytes_buffer held; /* Queue of struct deferred, each followed by its topic and payload. */
     size_t held_from;
     uint32_t held_count;
     bool was_full, is_refusal_told;
 };
 enum held_kind { HELD_OUTPUT, HELD_RELEASE, HELD_ACK, HELD_ACK_AGAIN, HELD_ANSWER, HELD_CONNECTION };
 struct held {
-    uint64_t after;                      /* leaves when so many records are known */
-    uint64_t cause;                      /* instance.cause */
-    uint64_t ack;                        /* output, release: the number; connection: lane.connections */
+    uint64_t after; /* The action runs when the standby has acknowledged this many records. */
+    uint64_t cause; /* Value of instance.cause when the action was deferred. */
+    uint64_t ack; /* The acknowledgement token, the output number or channel.connections, depending on `kind`. */
     struct thread_task *answer;
     uint32_t lane, topic_bytes, payload_bytes;
     uint8_t kind, qos;
@@ -84,7 +90,7 @@ struct held {
 static void dial(struct standby *s);
 static void on_alone_timer(uv_timer_t *timer);
 
-/* ---- what is held ---------------------------------------------------------------------------------------------------------- */
+/* ---- Deferred actions ---- */
 bool standby_is_holding(const struct instance *instance)
 {
     return instance->standby != NULL && instance->standby->phase >= STANDBY_JOINING;
@@ -126,7 +132,8 @@ void standby_hold_release(const struct lane *lane, uint64_t number)
 void standby_hold_ack(struct lane *lane, uint64_t ack, bool is_again)
 {
     const struct standby *s = lane->instance->standby;
-    if (is_again && s->known == s->sent && s->phase != STANDBY_LOST) {       /* it was told nothing, so no answer would come */
+    /* A duplicate is not replicated, so no further acknowledgement would arrive from an idle standby. */
+    if (is_again && s->known == s->sent && s->phase != STANDBY_LOST) {
         lane_acknowledge_again(lane, ack);
         return;
     }
@@ -191,14 +198,14 @@ static void let_go(struct instance *instance, const struct held *held, const str
     }
     instance->cause = cause;
 }
-/* Everything that so many records caused. */
+/* Runs the deferred actions that depend only on the first `acked` records. */
 static void release(struct standby *s, uint64_t known)
 {
     struct instance *instance = s->instance;
     struct held held;
     struct connection_publication publication;
     size_t bytes;
-    bool is_too_late = instance->is_closing && instance->lanes_open == 0;        /* nothing is there that could take it */
+    bool is_too_late = instance->is_closing && instance->lanes_open == 0; /* No channel is left to send on. */
     if (s->held_count == 0 || is_too_late) return;
     while (next_held(s, &held, &publication, &bytes) && held.after <= known) {
         let_go(instance, &held, &publication);
@@ -215,7 +222,7 @@ static void release(struct standby *s, uint64_t known)
     lane_on_room(&instance->lanes[0]);
 }
 
-/* ---- what it is told ------------------------------------------------------------------------------------------------------- */
+/* ---- Sending records ---- */
 static bool is_told(const struct standby *s)
 {
     return s->phase >= STANDBY_COPYING && s->phase <= STANDBY_IN_SYNC;
@@ -227,7 +234,7 @@ static bool is_state_left(const struct standby *s)
 void standby_tell(struct instance *instance, const struct input_record *record)
 {
     struct standby *s = instance->standby;
-    s->sent++;                           /* also when it is lost: what this causes waits for a number that does not come */
+    s->sent++; /* Count the record even if the standby is lost, so that its effects stay deferred. */
     if (!is_told(s)) return;
     struct bytes_buffer *out = is_state_left(s) ? &s->later : tcp_link_out(s->link);
     size_t before = out->length;
@@ -242,7 +249,7 @@ void standby_tell_hash(struct instance *instance)
     standby_tell(instance, &(struct input_record){ .kind = INPUT_HASH, .number = s->hash });
 }
 
-/* ---- the end of a link ------------------------------------------------------------------------------------------------------ */
+/* ---- Closing the link ---- */
 static void drop_copy(struct standby *s)
 {
     memory_copy_forget(s->copy);
@@ -270,7 +277,7 @@ static void tell_control(struct standby *s, enum report_kind kind)
     report->number = s->epoch;
     instance_report(s->instance, report);
 }
-/* ---- going on behind a fence ---- */
+/* ---- Losing and fencing the standby ---- */
 void standby_on_fence_clear(struct instance *instance)
 {
     struct standby *s = instance->standby;
@@ -301,7 +308,8 @@ void standby_on_fenced(struct instance *instance)
     s->phase = STANDBY_NONE;
     release(s, UINT64_MAX);
 }
-/* Only who has kept its sessions all that time: a standby that had taken over would have taken them. */
+/* Continues without the standby only if all sources are still connected. A standby that had taken over would have taken
+ * their sessions. */
 static void on_alone_timer(uv_timer_t *timer)
 {
     struct standby *s = container_of(timer, struct standby, timer);
@@ -337,7 +345,7 @@ static void end(struct standby *s, const char *why)
     (void)uv_timer_start(&s->timer, on_again_timer, pause_ms > AGAIN_MAX_MS ? AGAIN_MAX_MS : pause_ms, 0);
     instance_look_settled(s->instance);
 }
-/* Armed only while an answer is due. */
+/* This timer runs only while an acknowledgement is outstanding. */
 static void on_silence_timer(uv_timer_t *timer);
 static void watch(struct standby *s)
 {
@@ -348,10 +356,10 @@ static void watch(struct standby *s)
 static void on_last_look(uv_timer_t *timer)
 {
     struct standby *s = container_of(timer, struct standby, timer);
-    if (s->known == s->looked_at) end(s, "no answer");
+    if (s->known == s->looked_at) end(s, "no response");
     else watch(s);
 }
-/* This process may have stood still, with the answer in its socket: timers come before reads. */
+/* Allows one more read before timing out. After a process stall, timers run before pending data is read. */
 static void on_silence_timer(uv_timer_t *timer)
 {
     struct standby *s = container_of(timer, struct standby, timer);
@@ -359,7 +367,7 @@ static void on_silence_timer(uv_timer_t *timer)
     else watch(s);
 }
 
-/* ---- its answers ------------------------------------------------------------------------------------------------------------ */
+/* ---- Acknowledgements from the standby ---- */
 static void join(struct standby *s)
 {
     if (s->phase == STANDBY_COPYING && s->known > 0 && s->sent - s->known < NEARLY_THERE) {
@@ -389,7 +397,7 @@ static void take_numbers(struct standby *s, struct bytes bytes)
     memcpy(&known, s->in.data + whole - sizeof known, sizeof known);
     bytes_buffer_consume(&s->in, whole);
     if (known > s->sent || known < s->known) {
-        distrust(s, known == INPUT_DIVERGED ? "it has come to other results" : "it answers what it was not told");
+        distrust(s, known == INPUT_DIVERGED ? "the standby's outputs differ from the primary's" : "the standby sent an invalid acknowledgement");
         return;
     }
     s->known = known;
@@ -403,7 +411,7 @@ static void take_numbers(struct standby *s, struct bytes bytes)
     instance_look_settled(s->instance);
 }
 
-/* ---- the copy --------------------------------------------------------------------------------------------------------------- */
+/* ---- Connecting and sending the snapshot ---- */
 static void write_out(struct standby *s)
 {
     if (s->instance->series.ack_seconds != NULL && s->timed == 0 && s->phase == STANDBY_IN_SYNC && s->known < s->sent) {
@@ -421,7 +429,7 @@ static void on_piece_timer(uv_timer_t *timer)
 {
     send_piece(container_of(timer, struct standby, soon));
 }
-/* One in a turn of the loop. If the kernel has no room for it, on_drained brings the next one. */
+/* Sends one chunk per loop iteration. If the socket buffer is full, on_drained sends the next chunk. */
 static void send_piece(struct standby *s)
 {
     size_t left = s->state.length - s->state_from, piece = left < PIECE_BYTES ? left : PIECE_BYTES;
@@ -481,10 +489,10 @@ static void take_answer(struct standby *s, struct bytes bytes)
         copy(s);
         return;
     }
-    if (head.status == 426 && !s->is_refusal_told) say(s, EVENT_STANDBY_REFUSED, "the workers are of different versions");
+    if (head.status == 426 && !s->is_refusal_told) say(s, EVENT_STANDBY_REFUSED, "the workers run incompatible versions");
     s->is_refusal_told = head.status == 426;
     char why[64];
-    (void)snprintf(why, sizeof why, "it answers with status %u", head.status);
+    (void)snprintf(why, sizeof why, "the standby returned HTTP status %u", head.status);
     end(s, why);
 }
 static void on_open(void *self)
@@ -503,7 +511,8 @@ static void on_bytes(void *self, struct bytes bytes)
     if (s->phase == STANDBY_DIALLING) take_answer(s, bytes);
     else take_numbers(s, bytes);
 }
-/* One that has hung up is dead, as a rule. One that is silent may be where the coordinators are, and about to take over: it gets time for that. */
+/* A standby that closed the socket has usually crashed, so it is fenced immediately. A silent standby may be on the
+ * coordinators' side of a partition, so it is given time to take over. */
 static void on_end(void *self, const char *reason)
 {
     struct standby *s = self;
@@ -515,9 +524,9 @@ static const struct tcp_link_events link_events = { .on_open = on_open, .on_byte
 
 static void on_handshake_timer(uv_timer_t *timer)
 {
-    end(container_of(timer, struct standby, timer), "no answer");
+    end(container_of(timer, struct standby, timer), "no response");
 }
-/* Sessions of earlier versions are worked off first: the standby does not know their connections. */
+/* True while a retired session is draining. Replication must wait, because the standby has no matching channel. */
 static bool has_former_sessions(const struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->lanes_count; i++)
@@ -543,15 +552,15 @@ static void dial(struct standby *s)
     const struct tls_files *files = s->instance->peers;
     s->phase = STANDBY_DIALLING;
     if (has_former_sessions(s->instance)) {
-        end(s, "broker sessions of an earlier version are being worked off");
+        end(s, "broker sessions of an earlier version are still draining");
         return;
     }
     if (url_parse(&url, s->url, URL_HTTP, NULL) != 0) {
-        end(s, "its address is no URL");
+        end(s, "the standby's address is not a valid URL");
         return;
     }
     if (url.is_tls && s->tls == NULL && tls_context_open(&s->tls, TLS_CLIENT, files == NULL ? &(struct tls_files){ 0 } : files) != 0) {
-        end(s, "the TLS files of this worker cannot be used");
+        end(s, "cannot load the TLS files of this worker");
         return;
     }
     struct tcp_link_target target = { .host = url.host, .port = url.port, .tls = url.is_tls ? s->tls : NULL, .is_ours = true };
@@ -564,7 +573,7 @@ static void on_gather_timer(uv_timer_t *timer)
     if (s->gathered_acks > 0) s->gather_from_ms = uv_now(timer->loop) + GATHER_PAUSE_MS;
     write_out(s);
 }
-/* A write and its answer cost as much as the pipeline does by itself. */
+/* True if the write can be delayed for batching. A round trip to the standby costs as much as processing an input. */
 static bool may_gather(const struct standby *s)
 {
     bool may_acks_wait = s->gathered_acks < GATHER_ACKS && uv_now(&s->instance->thread->loop) >= s->gather_from_ms;
@@ -575,16 +584,16 @@ void standby_flush(struct instance *instance)
     struct standby *s = instance->standby;
     if (!is_told(s)) return;
     if (s->later.length > BEHIND_BYTES_MAX) {
-        end(s, "it does not keep up");
+        end(s, "the standby cannot keep up with the input rate");
         return;
     }
     if (tcp_link_out(s->link)->length == 0) return;
     if (!may_gather(s)) write_out(s);
     else if (!uv_is_active((uv_handle_t *)&s->soon)) (void)uv_timer_start(&s->soon, on_gather_timer, GATHER_MS, 0);
-    if (s->phase == STANDBY_COPYING && tcp_link_unsent_bytes(s->link) > BEHIND_BYTES_MAX + s->copied_bytes) end(s, "it does not keep up");
+    if (s->phase == STANDBY_COPYING && tcp_link_unsent_bytes(s->link) > BEHIND_BYTES_MAX + s->copied_bytes) end(s, "the standby cannot keep up with the input rate");
 }
 
-/* ---- life ------------------------------------------------------------------------------------------------------------------- */
+/* ---- Lifecycle ---- */
 void instance_set_standby(struct instance *instance, const struct standby_order *order)
 {
     struct standby *s = instance->standby;

@@ -1,35 +1,42 @@
-/* The second life of what a pipeline remembers (docs/adr/0013), seen from the worker that runs it: another worker, its standby, follows the inputs.
- * Once it has all, what inputs cause is held until that one has them too: outputs, acknowledgements, answers to who injected something.
- * Data thread. */
+/* The primary's side of state replication (docs/adr/0013). The primary sends a snapshot to a standby on another worker,
+ * followed by every input. Once the standby has caught up, the effects of an input are deferred until the standby
+ * acknowledges that input. These effects are outputs, input acknowledgements and responses to injections.
+ *
+ * Data thread only. */
 #pragma once
 
 #include "worker/host/input_log.h"
 #include "worker/host/instance.h"
 
 struct standby_order {
-    struct run_standby standby;          /* copied. Epoch 0: there is none, and the instance is alone */
+    struct run_standby standby; /* Copied. Epoch 0 means that there is no standby. */
     uint32_t silence_ms;
-    bool is_unasked;                     /* alone, though no coordinator has said so */
+    bool is_unasked; /* The worker dropped the standby without a coordinator's approval. */
 };
-/* The coordinators' word, which may be repeated. */
+/* Sets or removes the standby. Repeating the call with the same epoch has no effect. */
 void instance_set_standby(struct instance *instance, const struct standby_order *order);
-void standby_on_fence_clear(struct instance *instance);  /* fence.h */
+void standby_on_fence_clear(struct instance *instance); /* Callback from fence.c. */
 void standby_on_fenced(struct instance *instance);
-void standby_close(struct instance *instance);           /* what is held becomes `owed`, or leaves if nobody will take over */
+/* Stops replication and passes the deferred outputs to channel_on_undelivered. */
+void standby_close(struct instance *instance);
 
-/* ---- for the data path; all but standby_is_holding only if instance->standby is there ---- */
-void standby_tell(struct instance *instance, const struct input_record *record);     /* before the engine takes it */
-void standby_tell_hash(struct instance *instance);                   /* between two inputs */
-void standby_flush(struct instance *instance);                       /* at once if a result waits for it, else within some milliseconds */
+/* ---- Data path. Except for primary_is_deferring, primary_has_unacked and primary_on_connected, these functions
+ * require instance->primary. ---- */
+/* Queues a record for the standby. Call before the engine processes the record. */
+void standby_tell(struct instance *instance, const struct input_record *record);
+void standby_tell_hash(struct instance *instance); /* Queues the output hash if it changed. Call between inputs. */
+/* Sends the queued records immediately if an output depends on them, and otherwise within a few milliseconds. */
+void standby_flush(struct instance *instance);
 bool standby_is_holding(const struct instance *instance);
-bool standby_is_behind(const struct instance *instance);             /* it has not answered all that it was told */
+bool standby_is_behind(const struct instance *instance); /* True if the standby has not acknowledged all records. */
 bool standby_has_room(const struct instance *instance);
 void standby_hold_output(const struct lane *lane, const struct connection_publication *publication);
 void standby_hold_release(const struct lane *lane, uint64_t number);
 void standby_hold_ack(struct lane *lane, uint64_t ack, bool is_again);
-void standby_hold_answer(struct instance *instance, struct thread_task *answer);     /* goes to the control loop */
-/* The lane has connected, and with that taken the session from whoever had it. Perhaps from the standby, which has long gone on: so nothing is
- * written before that has answered once more. Also without a standby. */
+/* Posts `response` to the control loop after the standby has acknowledged the current records. */
+void standby_hold_answer(struct instance *instance, struct thread_task *answer);
+/* Call whenever a channel connects, even without a standby. The new connection may have taken the session from a
+ * standby that already took over. The channel is therefore muted until the standby responds again. */
 void standby_ask_first(struct lane *lane);
-/* Outputs by this lane that are held, the oldest first. */
+/* Calls `fn` for each deferred output of the channel, oldest first. */
 void standby_each_held(const struct lane *lane, void (*fn)(void *arg, const struct connection_publication *publication), void *arg);

@@ -1,3 +1,4 @@
+/* Runs sampled inputs through a second engine to explain their outcome. */
 #include "worker/host/trace.h"
 
 #include "common/base/clock.h"
@@ -5,32 +6,32 @@
 #include "common/json/value.h"
 #include "worker/engine/explanation.h"
 
-/* At most so many inputs a second, and a part of the thread's time: an input that costs much is followed by a long pause. The pipelines
- * that are traced on one thread have that part together, in equal shares. */
+/* Sampling is limited by both rate and CPU time, so an expensive input is followed by a long pause. The traced
+ * pipelines of a thread share the CPU budget equally. */
 #define EVERY_NS 50000000u
 #define BURST_NS UINT64_C(1000000000)
-#define PAUSES 50u                       /* 2 % */
-#define PAUSES_OF_MUCH 200u              /* a copy of much state also drives the pipeline's own out of the caches */
+#define PAUSES 50u /* Limits tracing to 2% of the thread's time. */
+#define PAUSES_OF_MUCH 200u /* Higher, because copying a large state also evicts the live state from the CPU caches. */
 #define MUCH_BYTES (1u << 15)
 #define BEHIND_NS_MAX (2 * BURST_NS)
 #define PAYLOAD_BYTES_MAX 400u
-#define STATE_BYTES_MAX (1u << 20)       /* more takes too long to be copied between two inputs */
+#define STATE_BYTES_MAX (1u << 20) /* A larger state takes too long to copy between two inputs. */
 
 struct tracer {
     struct thread_task task;
     struct instance *instance;
     struct pipeline *pipeline;
-    uint64_t free_ns;                    /* the inputs explained so far have used up the time until then */
+    uint64_t free_ns; /* Time up to which the tracing budget has been spent. */
     struct bytes_buffer state;
-    struct explanation explanation;                /* of the event that it has now */
-    struct instance_report **explained;  /* of this batch; owned */
+    struct explanation explanation; /* Describes the current event. */
+    struct instance_report **explained; /* The reports of the current batch. Owned. */
     size_t explained_count;
 };
 
 static void on_output(void *self, const struct pipeline_output *output) { explanation_add_output(&((struct tracer *)self)->explanation, output); }
 static void on_reason(void *self, const struct pipeline_reason *reason) { explanation_add_reason(&((struct tracer *)self)->explanation, reason); }
 
-/* ---- life ---------------------------------------------------------------------------------------------------------------- */
+/* ---- Lifecycle ---- */
 void tracer_free(struct tracer *tracer)
 {
     if (tracer == NULL) return;
@@ -44,7 +45,7 @@ void tracer_free(struct tracer *tracer)
     free((void *)tracer->explained);
     free(tracer);
 }
-static void on_start(struct thread_task *task)           /* data thread */
+static void on_start(struct thread_task *task) /* Runs on the data thread. */
 {
     struct tracer *tracer = container_of(task, struct tracer, task);
     tracer_free(tracer->instance->tracer);
@@ -73,10 +74,10 @@ int tracer_start(struct instance *instance)
     return 0;
 }
 
-/* ---- one input ----------------------------------------------------------------------------------------------------------- */
+/* ---- Tracing an input ---- */
 static bool has_turn(const struct tracer *t, uint64_t now_ns) { return t->free_ns <= now_ns + BURST_NS; }
 
-/* False: nobody looks any more. */
+/* Frees the tracer and returns false if tracing has expired. */
 static bool is_wanted(struct instance *instance, uint64_t now_ns)
 {
     if (now_ns / 1000000 > atomic_load_explicit(&instance->traced_until_ms, memory_order_relaxed)) {
@@ -100,10 +101,10 @@ static void put_payload(struct json_writer *w, struct text payload)
     json_field_text(w, "payload", shown);
     json_field_bool(w, "truncated", shown.length < payload.length);
 }
-/* The pipeline remembers too much to be copied between two inputs. */
+/* Writes a placeholder for an input that was not traced because the state is too large. */
 static void put_unknown(struct json_writer *w)
 {
-    const char *why = "the pipeline remembers too much to be looked into while it runs; `perun why` can";
+    const char *why = "the pipeline's state is too large for live tracing; use `perun why` instead";
     json_field_null(w, "fate");
     json_field_null(w, "operator");
     json_field_cstr(w, "text", why);
@@ -118,10 +119,10 @@ static void put_known(struct tracer *t, const struct pipeline_result *result, st
     explanation_write(&t->explanation, result, w);
     json_field_text(w, "rule", text_builder_view(&rule));
 }
-/* `result` NULL: it could not be explained. */
+/* Queues the report for one input. `result` is NULL if the input could not be traced. */
 static void tell(struct tracer *t, struct text topic, struct text payload, uint64_t now_ms, const struct pipeline_result *result)
 {
-    if (result != NULL && result->is_of_another) return;     /* each shows its own */
+    if (result != NULL && result->is_of_another) return; /* Each replica reports only its own inputs. */
     struct instance_report *report = mem_zalloc(sizeof *report);
     struct json_writer w = json_writer_of(&report->text);
     report->number = result != NULL && result->fate == PIPELINE_PASSED && explanation_fate(&t->explanation, result) == FATE_NO;
@@ -142,8 +143,8 @@ void trace_flush(struct instance *instance)
     for (size_t i = 0; i < t->explained_count; i++) instance_report(instance, t->explained[i]);
     t->explained_count = 0;
 }
-/* `began_ns`: by the clock of the thread. While others had the processor it took nothing; but a thread that gets little of it has
- * little to spare, so after a large copy it also counts how long the input has waited. */
+/* Charges a traced input to the budget. began_ns is thread CPU time, so preemption is normally not charged. After
+ * copying a large state, the input's wall-clock delay is charged too, which protects a thread that is short of CPU. */
 static void count_time(struct tracer *t, uint64_t now_ns, uint64_t began_ns)
 {
     uint64_t used_ns = (clock_thread_ns() - began_ns) * (t->state.length > MUCH_BYTES ? PAUSES_OF_MUCH : PAUSES);
@@ -174,7 +175,7 @@ __attribute__((noinline)) static void explain_message(struct instance *instance,
     }
     count_time(t, message->received_ns, began_ns);
 }
-/* All that most inputs cost. */
+/* Most inputs incur only this budget check. */
 void trace_message(struct instance *instance, const struct lane *lane, const struct connection_message *message, uint64_t now_ms)
 {
     if (has_turn(instance->tracer, message->received_ns)) explain_message(instance, lane, message, now_ms);

@@ -1,14 +1,18 @@
+/* Applies the broker's limits to outputs and finds the outputs that make the broker disconnect. */
 #include "worker/mqtt/acceptance.h"
 
 
-#define CUT_MS 1000u                     /* a broker that hangs up on an output does it within this */
-#define ALONE_MIN 16u                    /* it is among the first: a broker handles a connection in order. Not found, twice as many */
+#define CUT_MS 1000u /* A disconnect is attributed only to outputs sent within this time. */
+/* Initial search length, doubled after each failed search. The broker reads in order, so the offender is among the
+ * first outputs. */
+#define ALONE_MIN 16u
 #define ALONE_MAX 4096u
-#define SOON_MS 500u                     /* what comes again comes first: later ends are those of a broker that stops, or of another owner */
-#define LATE_CUTS_MAX 8u                 /* unless there are so many of them in a row */
-#define SETTLED_MS 10000u                /* a connection that lived this long ends a search */
+/* A resent offender causes a disconnect within this time. Later disconnects suggest a broker shutdown or a takeover. */
+#define SOON_MS 500u
+#define LATE_CUTS_MAX 8u /* Consecutive late disconnects that start a search anyway. */
+#define SETTLED_MS 10000u /* A connection that lasts this long resets the search. */
 
-/* ---- what it says -------------------------------------------------------------------------------------------------------- */
+/* ---- Announced limits ---- */
 void acceptance_on_up(struct acceptance *a, const struct acceptance_limits *limits, uint64_t now_ms)
 {
     a->limits = *limits;
@@ -37,7 +41,7 @@ const char *acceptance_fit(struct acceptance *a, struct outbox_item *item)
     return lack;
 }
 
-/* ---- suspects ------------------------------------------------------------------------------------------------------------ */
+/* ---- Suspects ---- */
 static uint64_t hash_of(const struct outbox_item *item)
 {
     uint64_t hash = UINT64_C(14695981039346656037) ^ item->qos ^ (uint64_t)item->retain << 8;      /* FNV-1a */
@@ -73,7 +77,7 @@ static void accuse(struct acceptance *a, const struct acceptance_suspect *culpri
 }
 static enum acceptance_verdict give_up(struct acceptance *a, const struct acceptance_suspect *suspect)
 {
-    a->reason = suspect->told != NULL ? suspect->told : "the broker hangs up on it: its topic, size, QoS or retain may not be allowed";
+    a->reason = suspect->told != NULL ? suspect->told : "the broker disconnects on this output; check that its topic, size, QoS and retain flag are allowed";
     a->searched = 0;
     return ACCEPTANCE_GIVE_UP;
 }
@@ -89,11 +93,11 @@ static enum acceptance_verdict suspect_ask(struct acceptance *a, struct acceptan
     return under_way == 0 && now_ms - a->up_ms >= ACCEPTANCE_STOOD_MS ? ACCEPTANCE_SEND_ALONE : ACCEPTANCE_WAIT;
 }
 
-/* ---- sending ------------------------------------------------------------------------------------------------------------- */
+/* ---- Sending ---- */
 enum acceptance_verdict acceptance_ask(struct acceptance *a, const struct outbox_item *item, size_t bytes, uint32_t under_way, uint64_t now_ms)
 {
     if (bytes > a->limits.packet_bytes_max) {
-        a->reason = "larger than the broker takes";
+        a->reason = "exceeds the broker's maximum packet size";
         return ACCEPTANCE_GIVE_UP;
     }
     if (a->alone == 0 && a->suspects_count == 0) return ACCEPTANCE_SEND;
@@ -131,7 +135,7 @@ static bool was_just_now(uint64_t then_ms, uint64_t now_ms)
 {
     return then_ms != 0 && now_ms - then_ms <= CUT_MS;
 }
-/* Nobody in particular. */
+/* Starts sending outputs one at a time after a disconnect that cannot be attributed to a specific output. */
 static void search(struct acceptance *a, const char *told, uint64_t now_ms)
 {
     if (now_ms - a->up_ms >= SETTLED_MS) a->searched = a->late_cuts = 0;
@@ -152,7 +156,8 @@ bool acceptance_on_cut(struct acceptance *a, const char *told, uint64_t now_ms)
         return true;
     }
     search(a, told, now_ms);
-    return told != NULL || a->suspects_count > 0 || was_just_now(a->unnamed_ms, now_ms);     /* else another client may have taken the session */
+    /* Without any of this evidence, the cause may be a session takeover by another client. */
+    return told != NULL || a->suspects_count > 0 || was_just_now(a->unnamed_ms, now_ms);
 }
 bool acceptance_is_wary(const struct acceptance *a, uint64_t now_ms)
 {

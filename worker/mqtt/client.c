@@ -1,30 +1,35 @@
-/* MQTT by our own client: an input is acknowledged only after its outputs are in the stream before it.
+/* The native MQTT client: connecting, sending and closing.
  *
- * One connection carries a pipeline's inputs and outputs. A broker handles a connection in order, so PUBLISH of the outputs, then
- * PUBACK of the input: a crash between the two repeats an input, it never drops one. After a reconnect that kept the session the
- * broker sends unacknowledged inputs again; their outputs are therefore not sent again by us, unless such an input does not come: the
- * broker was killed and remembers an older state. Outputs of QoS 2 go further: once.h. Back-pressure: while the window of
- * publications is full, inputs wait unacknowledged, and the broker's own window stops it; acknowledgements behind them are still
- * handled, because they are what makes room. Only when too much waits is nothing read at all.
- */
+ * One connection carries a pipeline's inputs and outputs. The client writes an input's PUBACK after the PUBLISH packets
+ * of its outputs. The broker reads them in order, so a crash can duplicate an input but cannot lose it. See qos2.h for
+ * exactly-once outputs.
+ *
+ * When a session is resumed, the broker redelivers unacknowledged inputs, and a stateless pipeline regenerates their
+ * outputs. The old outputs are resent only if the broker lost their input in a crash.
+ *
+ * While the send window is full, inputs are buffered unacknowledged, so flow control stops the broker. The client still
+ * processes the acknowledgements that follow those inputs, because they free the window. Reading stops only when the
+ * input buffer is full. */
 #include "worker/mqtt/client.h"
 
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 
-#define DOUBT_MS 500u                     /* for a sign of life when others to the same broker fell silent */
-#define CLOSE_MORE_MS 2000u               /* for the second connection of a close */
-#define EVICTION_STAY_MS 50u              /* nothing tells when the other connection has ended */
-#define EVICTION_LEAVE_MS 500u            /* a broker need not hang up after DISCONNECT */
-#define DRAIN_ASK_MS 100u                 /* between two questions whether the session is empty */
+#define DOUBT_MS 500u /* Response timeout after other connections to the same broker have timed out. */
+#define CLOSE_MORE_MS 2000u /* Timeout of the extra connection that deletes an MQTT 3.1.1 session. */
+/* A fixed delay, because the broker does not signal when the previous connection is closed. */
+#define EVICTION_STAY_MS 50u
+#define EVICTION_LEAVE_MS 500u /* A timeout, because a broker is not required to close the socket after DISCONNECT. */
+#define DRAIN_ASK_MS 100u /* Interval between the pings that test whether the session is empty. */
 #define DRAIN_ANSWERS 2u
-#define KNOWN_INPUTS 128u                 /* asked for after so many, */
-#define KNOWN_MS 1000u                    /* or so long after the last time */
+#define KNOWN_INPUTS 128u /* Confirm acknowledgements after this many inputs. */
+#define KNOWN_MS 1000u /* Confirm acknowledgements after this time, even with fewer inputs. */
 #define FULL_PUBLICATIONS 4096u
 #define FULL_BYTES (1u << 20)
-#define WINDOW_DEFAULT 256u              /* publications under way to the broker */
-#define QOS_2_FILTER "$perun/qos-2"      /* nobody publishes there: only the answer to a subscription tells by MQTT 3.1.1 whether a broker has QoS 2 */
+#define WINDOW_DEFAULT 256u /* Maximum number of publications in flight. */
+/* An unused topic. In MQTT 3.1.1, only a SUBACK reveals whether the broker supports QoS 2. */
+#define QOS_2_FILTER "$perun/qos-2"
 
 void client_wake(struct mqtt_client *c)
 {
@@ -33,8 +38,8 @@ void client_wake(struct mqtt_client *c)
     data_thread_post(c->base.options.thread, &c->wake);
 }
 
-/* ---- sending ------------------------------------------------------------------------------------------------------------- */
-/* Publications go in the order of the outbox, and acknowledgements of inputs behind the outputs that they caused. */
+/* ---- Sending ---- */
+/* Discards the next unsent output and reports it as refused. */
 static void client_give_up(struct mqtt_client *c, const struct outbox_item *item)
 {
     uint64_t position = item->position;
@@ -60,7 +65,7 @@ static void client_write_item(struct mqtt_client *c, const struct outbox_item *i
     outbox_done(&c->outbox, position);
     c->settled++;
 }
-/* False: it has to wait. */
+/* Writes or discards an output. Returns false if the output must wait. */
 static bool client_write_publication(struct mqtt_client *c, struct outbox_item *item)
 {
     const char *lack = acceptance_fit(&c->acceptance, item);
@@ -87,11 +92,11 @@ void client_release(void *self, uint16_t id)
     once_on_released(&c->once, id);
     mqtt_ack_write(tcp_link_out(c->link), MQTT_PUBREL, id);
 }
-/* The broker does, with what is written next to this. */
+/* Releases an input's QoS 2 outputs in the same write as its final acknowledgement. */
 static void client_forget_input(struct mqtt_client *c, uint16_t id)
 {
     once_end(&c->once, id, client_release, c);
-    if (c->is_paused) client_wake(c);    /* perhaps for too many inputs */
+    if (c->is_paused) client_wake(c); /* The client may have been paused at the QoS 2 input limit. */
 }
 static inline void client_write_ack(struct mqtt_client *c, uint16_t id, bool is_qos_2)
 {
@@ -102,7 +107,7 @@ static inline void client_write_ack(struct mqtt_client *c, uint16_t id, bool is_
     if (is_qos_2) c->incomplete++;
     else client_forget_input(c, id);
 }
-/* For outputs of QoS 2, see once.h. */
+/* True if QoS 2 outputs require the acknowledgement of this input to be deferred. See qos2.h. */
 static bool client_must_wait(const struct mqtt_client *c, uint16_t id, bool is_qos_2)
 {
     return c->once.rows > 0 && (c->once.is_recovering || (!is_qos_2 && once_is_awaited(&c->once, id)));
@@ -140,7 +145,7 @@ void client_on_released(struct mqtt_client *c, uint16_t id)
 {
     bytes_buffer_append(&c->waiting_completes, &id, sizeof id);
     if (!c->once.is_recovering) return;
-    c->incomplete++;                     /* a predecessor has acknowledged it */
+    c->incomplete++; /* A previous connection sent the PUBREC. */
     c->settled += outbox_drop_withheld(&c->outbox, id);
     once_end_former(&c->once, id, client_release, c);
 }
@@ -171,14 +176,16 @@ bool client_is_full(const struct connection *connection)
     /* The outbox cannot drain before recovery, so backpressure on the inputs that recovery needs would deadlock.
      * The excess is bounded by ONCE_INPUTS_MAX, and by CLIENT_PAUSED_BYTES_MAX for QoS 0 inputs. */
     if (client_is_recovery_due(c) && client_recovery_needs_inputs(c)) return false;
-    bool is_stuck = c->outbox.waiting > 0 && client_is_up(c) && !c->once.is_recovering;      /* recovering: inputs are what it waits for */
+    /* Queued outputs do not cause backpressure during recovery, because recovery waits for inputs. */
+    bool is_stuck = c->outbox.waiting > 0 && client_is_up(c) && !c->once.is_recovering;
     return is_stuck || c->outbox.waiting >= FULL_PUBLICATIONS || c->outbox.waiting_bytes >= FULL_BYTES ||
            (c->link != NULL && tcp_link_unsent_bytes(c->link) >= FULL_BYTES);
 }
 static int client_publish(struct connection *connection, const struct connection_publication *publication)
 {
     struct mqtt_client *c = client_of(connection);
-    bool has_number = publication->number > 0 && !c->mqtt.is_clean;        /* else the broker would forget what waits for its release */
+    /* Output numbers require a persistent session, or the broker would lose unreleased outputs on disconnect. */
+    bool has_number = publication->number > 0 && !c->mqtt.is_clean;
     uint16_t id = publication->qos < 2 ? 0 : has_number ? once_claim_number(&c->once, publication->number)
                                                         : once_claim(&c->once, c->input, c->is_input_repeated);
     int rc = outbox_add(&c->outbox, publication, c->input, id);
@@ -223,10 +230,12 @@ static void client_recover(struct mqtt_client *c)
         if (superseded != UINT64_MAX) client_on_done(c, superseded);
     }
     uint64_t next_number = outbox_first_number(&c->outbox), settled = c->outbox.settled_number > c->released ? c->outbox.settled_number : c->released;
-    if (c->acceptance.limits.qos_max < 2) (void)once_on_up(&c->once, false, c->once.quota);      /* nothing to release, and RabbitMQ never answers PUBREL */
+    /* Without QoS 2 there is nothing to release, and RabbitMQ never responds to PUBREL. */
+    if (c->acceptance.limits.qos_max < 2) (void)once_on_up(&c->once, false, c->once.quota);
     else once_recover(&c->once, next_number > 0 ? next_number : settled + 1, c->base.unreleased_from, client_release, c);
     once_release(&c->once, c->released, client_release, c);
-    client_release_completes(c);         /* before any output: the packet ids of those inputs are used again */
+    /* Complete these inputs before sending any output, because their packet ids will be reused. */
+    client_release_completes(c);
 }
 static void client_release_numbers(struct connection *connection, uint64_t number)
 {
@@ -236,7 +245,7 @@ static void client_release_numbers(struct connection *connection, uint64_t numbe
     once_release(&c->once, number, client_release, c);
     tcp_link_flush(c->link);
 }
-/* What the broker has to answer: publications, a SUBSCRIBE, a PINGREQ. */
+/* True if a response from the broker is outstanding, not counting `ignored_pings` pings. */
 static bool client_is_owed(const struct mqtt_client *c, uint32_t but_pings)
 {
     return c->outbox.sent > 0 || c->once.leftovers > 0 || client_is_asking(c) || c->pings > but_pings || c->marking.added + c->marking.removed > 0;
@@ -268,7 +277,8 @@ static void client_ask_for_known(struct mqtt_client *c)
 void client_known_answered(struct mqtt_client *c)
 {
     struct client_known *known = &c->known;
-    if (known->answers == 0 || --known->answers > 0 || known->asked == 0 || c->is_paused) return;  /* paused: inputs still lie in front of it */
+    /* A PINGRESP confirms nothing while paused, because inputs that preceded it are still unprocessed. */
+    if (known->answers == 0 || --known->answers > 0 || known->asked == 0 || c->is_paused) return;
     known->inputs = known->asked;
     c->base.options.events->on_inputs_known(c->base.options.self, c->inputs - known->inputs);
 }
@@ -286,7 +296,7 @@ static void client_flush(struct connection *connection)
     if (c->settled + c->failed > 0 && !c->is_ending_turn) client_wake(c);
 }
 
-/* ---- ending a connection ------------------------------------------------------------------------------------------------- */
+/* ---- Disconnects and timeouts ---- */
 static void client_drop_link(struct mqtt_client *c)
 {
     tcp_link_drop(c->link);
@@ -309,13 +319,13 @@ static void client_drop_link(struct mqtt_client *c)
     c->is_paused = false;
     outbox_rewind(&c->outbox);
     once_on_down(&c->once);
-    c->base.unreleased_from = 0;         /* the broker may come back with an older state */
+    c->base.unreleased_from = 0; /* The broker may restart with an older state. */
     atomic_store_explicit(&c->base.options.stats->inflight_messages, 0, memory_order_relaxed);
     c->pace = (struct pace){ 0 };
     c->is_awaiting = false;
     (void)uv_timer_stop(&c->pace_timer);
     (void)uv_timer_stop(&c->timer);
-    if (c->was_full) client_wake(c);     /* while it is away it takes more than its window */
+    if (c->was_full) client_wake(c); /* Backpressure may end, because the queue limit is higher while disconnected. */
 }
 void client_finish(struct mqtt_client *c)
 {
@@ -327,8 +337,8 @@ static void client_left(struct mqtt_client *c);
 static void client_connect_again(struct mqtt_client *c);
 static void client_open_link(struct mqtt_client *c);
 
-/* MQTT 3.1.1 is tried at once and without a word: coordinators would take the refusal of version 5 for a worker that does not reach its broker, and move
- * the pipeline on. */
+/* The fallback to MQTT 3.1.1 is immediate and is not reported. Otherwise the coordinators would conclude that this
+ * worker cannot reach the broker, and would migrate the pipeline. */
 bool client_try_other_version(struct mqtt_client *c)
 {
     bool was_v5 = c->is_v5;
@@ -366,7 +376,7 @@ static void on_link_end(void *self, const char *reason)
     }
     bool was_up = c->phase == CLIENT_UP, is_tls_trouble = c->tls != NULL && tcp_link_is_open(c->link);
     enum connection_end end_of_link = tcp_link_was_closed(c->link) ? CONNECTION_CLOSED : CONNECTION_LOST;
-    /* A broker of MQTT 3.1.1 may just hang up on a version 5 CONNECT. */
+    /* An MQTT 3.1.1 broker may close the socket in response to an MQTT 5 CONNECT. */
     if (c->phase == CLIENT_CONNECTING && c->sent_ms != 0 && !c->has_answered && client_try_other_version(c)) return;
     if (was_up && acceptance_on_cut(&c->acceptance, NULL, client_now_ms(c))) {
         end_of_link = CONNECTION_CUT;
@@ -381,14 +391,16 @@ static uint64_t later_of(uint64_t a, uint64_t b)
 {
     return a > b ? a : b;
 }
-/* Until when the broker must have answered. Any byte of it counts as a sign of life, but subscribing waits for its own answers. */
+/* Returns the deadline for the broker's response. Any received byte extends it, unless a subscription request is
+ * pending. */
 static uint64_t client_answer_due_ms(const struct mqtt_client *c)
 {
     if (c->doubt_ms != 0) return c->doubt_ms + DOUBT_MS;
     return (client_is_asking(c) ? c->owed_ms : later_of(c->owed_ms, c->read_ms)) + c->mqtt.answer_ms;
 }
-/* The broker ends a connection on which it hears nothing for one and a half keep-alives, whatever it owes us itself. And nothing else tells
- * that it has stopped while nothing is published: its system acknowledges packets and connections. */
+/* Returns the time of the next ping. The broker disconnects a client that is silent for 1.5 keepalive intervals, even
+ * if responses are outstanding. Pings also detect a hung broker on an idle connection, since its kernel still
+ * acknowledges TCP packets. */
 static uint64_t client_ping_due_ms(const struct mqtt_client *c)
 {
     uint64_t silent_since_ms = c->pings == 0 && c->read_ms < c->sent_ms ? c->read_ms : c->sent_ms;
@@ -434,19 +446,20 @@ void client_drain_answered(struct mqtt_client *c)
     *drain = (struct client_drain){ 0 };
     c->base.options.events->on_drained(c->base.options.self);
 }
-/* The timer of a connection that is up: an answer is late, or it is time for a ping. */
+/* Handles the timer while connected. Checks for overdue responses and sends the pings that are due. */
 static void client_look(struct mqtt_client *c)
 {
     uint64_t now_ms = client_now_ms(c);
     bool is_late = c->owed_ms != 0 && now_ms >= client_answer_due_ms(c);
-    bool is_deaf = client_is_deaf(c);    /* it may have answered: we do not read */
+    bool is_deaf = client_is_deaf(c); /* If reading is blocked, the response may be unread in the socket. */
     if (is_late && is_deaf) c->read_ms = now_ms;
     if (is_late && !is_deaf && c->is_last_look) {
-        client_end(c, CONNECTION_LOST, client_is_asking(c) ? "the subscription was not answered in time" : "no answer");
+        client_end(c, CONNECTION_LOST, client_is_asking(c) ? "the subscription request timed out" : "no response");
         return;
     }
     c->is_last_look = is_late && !is_deaf;
-    if (c->is_last_look) {               /* this process may have stood still, with the answer in the socket: timers come before reads */
+    /* Read once more before failing. After a process stall, timers run before pending data is read. */
+    if (c->is_last_look) {
         (void)uv_timer_start(&c->timer, on_timer, 1, 0);
         return;
     }
@@ -456,7 +469,8 @@ static void client_look(struct mqtt_client *c)
         client_ping(c);
         client_flush(&c->base);
     }
-    if (acceptance_wake_ms(&c->acceptance) != 0) client_flush(&c->base);       /* what waited until the connection has stood */
+    /* Send the suspect outputs that were waiting for a stable connection. */
+    if (acceptance_wake_ms(&c->acceptance) != 0) client_flush(&c->base);
     client_watch(c);
 }
 static void client_doubt(struct connection *connection)
@@ -468,12 +482,11 @@ static void client_doubt(struct connection *connection)
     client_flush(connection);
     client_watch(c);
 }
-/* After packets were handled: outputs and acknowledgements leave in one write, and what happened is told. */
 void client_turn_end(struct mqtt_client *c)
 {
     const struct connection_events *events = c->base.options.events;
     void *self = c->base.options.self;
-    c->is_ending_turn = true;            /* what the flushes below settle is told here: no wake for it */
+    c->is_ending_turn = true; /* The flushes below need no wake-up, because this function reports their results. */
     if (c->messages > 0) {
         atomic_store_explicit(&c->base.options.stats->last_message_wall_ms, clock_wall_ms(), memory_order_relaxed);
         c->messages = 0;
@@ -490,7 +503,7 @@ void client_turn_end(struct mqtt_client *c)
         events->on_settled(self, failed);
     }
     if (client_is_full(&c->base)) {
-        c->was_full = true;              /* what waited while it was down may be too much now that it is up */
+        c->was_full = true; /* Outputs queued while disconnected may exceed the lower limit that now applies. */
     } else if (c->was_full) {
         c->was_full = false;
         events->on_room(self);
@@ -528,7 +541,7 @@ static void on_link_drained(void *self)
 }
 static const struct tcp_link_events link_events = {
     .on_open = on_link_open, .on_bytes = client_on_bytes, .on_drained = on_link_drained, .on_end = on_link_end };
-/* ---- connecting and time ------------------------------------------------------------------------------------------------- */
+/* ---- Connecting and subscribing ---- */
 static void client_open_link(struct mqtt_client *c)
 {
     c->has_answered = false;
@@ -546,7 +559,7 @@ static void client_connect(struct connection *connection)
     c->phase = CLIENT_CONNECTING;
     client_open_link(c);
 }
-/* Whether it is RabbitMQ is not known yet; that it has refused MQTT 5 is. */
+/* RabbitMQ cannot be identified at this point, so eviction applies to every broker that refused MQTT 5. */
 bool client_evict(struct mqtt_client *c)
 {
     if (!c->base.options.has_memory || !c->mqtt.is_v5 || c->is_v5 || c->eviction.phase == EVICTION_DONE) return false;
@@ -563,7 +576,7 @@ static void client_connect_again(struct mqtt_client *c)
 static void client_on_connect_time(struct mqtt_client *c)
 {
     switch (c->eviction.phase) {
-    case EVICTION_NONE: case EVICTION_DONE: client_end(c, CONNECTION_UNREACHABLE, "no answer"); return;
+    case EVICTION_NONE: case EVICTION_DONE: client_end(c, CONNECTION_UNREACHABLE, "no response"); return;
     case EVICTION_LEAVING: client_connect_again(c); return;
     case EVICTION_STAYING:
         c->eviction.phase = EVICTION_LEAVING;
@@ -615,10 +628,10 @@ static void client_subscribe(struct connection *connection, const struct connect
         mqtt_unsubscribe_write(tcp_link_out(c->link), CLIENT_UNSUBSCRIBE_ID, (const char *const *)filters->former, filters->former_count, c->is_v5);
         c->is_unsubscribing = true;
     }
-    c->owed_ms = 0;                      /* it has its own time */
+    c->owed_ms = 0; /* Restart the response timeout for this request. */
     client_flush(connection);
 }
-/* Only the UNSUBACK of MQTT 5 says whether there was such a subscription (section 3.11.3). */
+/* Marks require MQTT 5, whose UNSUBACK reports whether a subscription existed (section 3.11.3). */
 static bool client_mark(struct connection *connection, const struct connection_marks *marks)
 {
     struct mqtt_client *c = client_of(connection);
@@ -647,14 +660,15 @@ static void client_resume(struct connection *connection)
 static void client_disconnect(struct connection *connection)
 {
     struct mqtt_client *c = client_of(connection);
-    if (c->marking.lacks_v5) c->is_v5 = c->mqtt.is_v5;   /* a broker that hung up only once may have been taken for an old one */
+    /* Retry MQTT 5, because an unrelated disconnect may have caused the fallback to 3.1.1. */
+    if (c->marking.lacks_v5) c->is_v5 = c->mqtt.is_v5;
     client_drop_link(c);
     c->phase = CLIENT_IDLE;
 }
 
-/* ---- closing ------------------------------------------------------------------------------------------------------------- */
-/* Closing the socket now would throw away what the broker has not read yet, if anything of it lies unread here: acknowledgements
- * would be lost, and their inputs repeated. So the broker closes it, after the DISCONNECT. */
+/* ---- Closing ---- */
+/* Sends DISCONNECT once all outputs are settled, and lets the broker close the socket. Closing a socket with unread
+ * data resets the connection. The broker could then miss the final acknowledgements and redeliver their inputs. */
 void client_close_step(struct mqtt_client *c)
 {
     if (c->phase != CLIENT_EMPTYING || !outbox_is_empty(&c->outbox) || tcp_link_unsent_bytes(c->link) > 0) return;
@@ -670,7 +684,7 @@ static void client_say_farewell(struct mqtt_client *c, uint64_t timeout_ms)
     client_open_link(c);
     (void)uv_timer_start(&c->timer, on_timer, timeout_ms, 0);
 }
-/* The session of MQTT 3.1.1 ends only by a clean start; of version 5 also with the DISCONNECT of the connection that is up. */
+/* In MQTT 5, DISCONNECT can delete the session. MQTT 3.1.1 requires another connection with a clean start. */
 static void client_left(struct mqtt_client *c)
 {
     if (c->how == CONNECTION_FORGET_SESSION && !c->is_v5) client_say_farewell(c, CLOSE_MORE_MS);
@@ -718,7 +732,7 @@ static void on_timer_closed(uv_handle_t *handle)
 static void on_wake(struct thread_task *task)
 {
     struct mqtt_client *c = container_of(task, struct mqtt_client, wake);
-    c->is_awake = c->phase == CLIENT_CLOSED;                 /* nobody posts another one for what is being freed */
+    c->is_awake = c->phase == CLIENT_CLOSED; /* Prevent further wake-ups while the client is being freed. */
     if (c->phase == CLIENT_CLOSED) {
         uv_close((uv_handle_t *)&c->timer, on_timer_closed);
         return;
@@ -732,7 +746,7 @@ static int client_open_tls(struct mqtt_client *c, struct text_builder *why)
     const struct mqtt_options *o = &c->mqtt;
     int rc = tls_context_open(&c->tls, TLS_CLIENT, &(struct tls_files){ .ca = o->ca_file, .cert = o->cert_file, .key = o->key_file });
     if (rc == 0) return 0;
-    text_append_cstr(why, "the files of ca_file, cert_file, key_file cannot be used: the worker's log says which");
+    text_append_cstr(why, "cannot load ca_file, cert_file or key_file; see the worker log for details");
     mqtt_options_free(&c->mqtt);
     return ERR_INVALID;
 }

@@ -1,4 +1,5 @@
-/* The reading half of our own MQTT client: bytes become packets, handled where they lie; inputs wait while the sinks are full. */
+/* The receive path of the native MQTT client. Packets are parsed in place. Inputs are buffered while the sinks apply
+ * backpressure. */
 #include "worker/mqtt/client.h"
 
 #include "common/base/clock.h"
@@ -6,9 +7,10 @@
 
 #define REASON_ID_IN_USE 0x91
 #define REASON_NOT_SHARED 0x9e
-#define KEPT_PACKET_BYTES_MAX (LIMIT_PAYLOAD_BYTES_MAX + (128u << 10))   /* of a larger PUBLISH the rest is skipped */
+/* A larger PUBLISH is truncated to this size. */
+#define KEPT_PACKET_BYTES_MAX (LIMIT_PAYLOAD_BYTES_MAX + (128u << 10))
 
-/* ---- packets ------------------------------------------------------------------------------------------------------------- */
+/* ---- Packet handlers ---- */
 static void client_reset_ids(struct mqtt_client *c, uint16_t receive_max)
 {
     c->places = c->window < receive_max ? c->window : receive_max;
@@ -24,7 +26,7 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
         client_end(c, is_version ? CONNECTION_BUSY : mqtt_connack_end(connack->code), mqtt_reason_text(connack->code));
         return;
     }
-    if (c->phase == CLIENT_FAREWELL) {           /* the clean start has ended the session */
+    if (c->phase == CLIENT_FAREWELL) { /* The clean start has deleted the session. */
         mqtt_disconnect_write(tcp_link_out(c->link), c->is_v5, true);
         tcp_link_flush(c->link);
         client_finish(c);
@@ -47,7 +49,7 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
     client_watch(c);
     c->base.options.events->on_connected(c->base.options.self, connack->has_session);
 }
-/* The last answer of SUBACK and UNSUBACK is here. */
+/* Calls on_subscribed once no SUBACK or UNSUBACK is outstanding. */
 static void client_tell_subscribed(struct mqtt_client *c)
 {
     OWNED(text_builder) reason = { 0 };
@@ -58,7 +60,8 @@ static void client_tell_subscribed(struct mqtt_client *c)
     }
     c->base.options.events->on_subscribed(c->base.options.self, c->refused == 0 ? 0 : ERR_REFUSED, text_builder_cstr(&reason));
 }
-/* Neither MQTT 5 nor QoS 2: RabbitMQ before 3.13. It grants a shared subscription, takes its name for a topic, and sends nothing, ever. */
+/* A broker with neither MQTT 5 nor QoS 2 is assumed to be RabbitMQ before 3.13. It accepts a shared subscription, but
+ * treats it as an ordinary topic and never delivers messages. */
 static bool client_is_old_rabbit(const struct mqtt_client *c)
 {
     return c->mqtt.is_v5 && !c->is_v5 && c->acceptance.limits.qos_max < 2;
@@ -66,7 +69,7 @@ static bool client_is_old_rabbit(const struct mqtt_client *c)
 static void client_on_suback(struct mqtt_client *c, const struct mqtt_suback *suback)
 {
     c->is_subscribing = false;
-    if (c->outbox.withheld > 0 && c->pings == 0) client_ping(c);       /* inputs that come again have come before the answer */
+    if (c->outbox.withheld > 0 && c->pings == 0) client_ping(c); /* The PINGRESP will mark the end of redelivery. */
     uint8_t granted = 0;
     size_t count = suback->codes.length - (c->is_asking_qos_2 ? 1 : 0);
     if (c->is_asking_qos_2 && suback->codes.data[count] < 2) c->acceptance.limits.qos_max = suback->codes.data[count];
@@ -78,14 +81,14 @@ static void client_on_suback(struct mqtt_client *c, const struct mqtt_suback *su
     if (c->is_sharing && client_is_old_rabbit(c) && c->refused == 0) c->refused = REASON_NOT_SHARED;
     client_tell_subscribed(c);
 }
-/* What it says of each filter changes nothing: none is held any more. */
+/* The reason codes are ignored. All filters are considered unsubscribed. */
 static void client_on_unsuback(struct mqtt_client *c)
 {
     if (!c->is_unsubscribing) return;
     c->is_unsubscribing = false;
     client_tell_subscribed(c);
 }
-/* The answer to what was added, or removed: `due` is of that. */
+/* Handles the SUBACK or UNSUBACK of a mark request. `due` points to the matching counter in c->marking. */
 static int client_on_marks(struct mqtt_client *c, struct bytes codes, uint32_t *due)
 {
     struct client_marking *marking = &c->marking;
@@ -108,7 +111,7 @@ static int client_take_suback(struct mqtt_client *c, struct bytes body)
     client_on_suback(c, &suback);
     return 0;
 }
-/* That of MQTT 5 has the form of a SUBACK. */
+/* An MQTT 5 UNSUBACK has the same layout as a SUBACK. */
 static int client_take_unsuback(struct mqtt_client *c, struct bytes body)
 {
     struct mqtt_suback unsuback;
@@ -117,19 +120,19 @@ static int client_take_unsuback(struct mqtt_client *c, struct bytes body)
     client_on_unsuback(c);
     return 0;
 }
-/* Of the publication that waits for the answer with this id; UINT64_MAX: there is none. */
+/* Returns the outbox position of the unacknowledged publication with this packet id, or UINT64_MAX. */
 static inline uint64_t client_position(const struct mqtt_client *c, uint16_t id)
 {
     if (id <= c->window) return c->positions[id - 1];
     const struct once_output *output = once_output(&c->once, id);
     return output == NULL || output->phase != ONCE_PUBLISHED ? UINT64_MAX : output->position;
 }
-/* At QoS 1 the outbox is done with the publication; at QoS 2 the broker has it. */
+/* Applies a PUBACK or PUBREC. A QoS 1 publication is then complete, while a QoS 2 publication still needs PUBREL. */
 static void client_settle(struct mqtt_client *c, struct client_answer answer)
 {
     uint64_t position = client_position(c, answer.id);
     bool is_qos_2 = once_is_id(answer.id);
-    if (is_qos_2 && answer.is_puback) {  /* the broker took it as one of QoS 1, without a word, and so it will the next ones */
+    if (is_qos_2 && answer.is_puback) { /* The broker silently downgraded the publication. Use QoS 1 from now on. */
         c->acceptance.limits.qos_max = 1;
         once_on_refused(&c->once, answer.id);
         client_on_done(c, position);
@@ -163,7 +166,7 @@ static void client_settle(struct mqtt_client *c, struct client_answer answer)
     c->positions[answer.id - 1] = UINT64_MAX;
     c->free_ids[c->free_ids_count++] = answer.id;
 }
-/* The broker goes on behind it. */
+/* Applies the deferred acknowledgement, now that the broker has stayed connected. */
 static void client_settle_doubtful(struct mqtt_client *c)
 {
     struct client_answer answer = c->doubtful;
@@ -171,11 +174,11 @@ static void client_settle_doubtful(struct mqtt_client *c)
     acceptance_on_survived(&c->acceptance);
     if (answer.id != 0) client_settle(c, answer);
 }
-/* PUBACK and PUBREC. */
+/* Handles PUBACK and PUBREC. */
 static int client_on_answer(struct mqtt_client *c, struct client_answer answer)
 {
     if (client_position(c, answer.id) == UINT64_MAX || answer.id == c->doubtful.id) return ERR_PROTOCOL;
-    if (answer.code == REASON_ID_IN_USE) answer.code = 0;    /* a repetition: the broker has it already */
+    if (answer.code == REASON_ID_IN_USE) answer.code = 0; /* The broker already has this retransmitted publication. */
     client_settle_doubtful(c);
     bool is_refused = answer.code >= 0x80;
     if (!is_refused && !c->acceptance.is_lone) {
@@ -190,19 +193,19 @@ static int client_on_answer(struct mqtt_client *c, struct client_answer answer)
     acceptance_on_refused(&c->acceptance, &item, mqtt_reason_text(answer.code));
     return 0;
 }
-/* PUBCOMP */
+/* Handles PUBCOMP. */
 static void client_on_complete(struct mqtt_client *c, uint16_t id)
 {
     uint64_t position = once_on_complete(&c->once, id);
     if (position != UINT64_MAX) client_on_done(c, position);
 }
-/* What the broker sends again it sends first. */
+/* Requeues the withheld outputs when redelivery has finished. A broker sends all redeliveries before new messages. */
 static void client_release_withheld(struct mqtt_client *c)
 {
     if (c->outbox.withheld > 0) c->added += outbox_release(&c->outbox);
 }
-/* The broker may have as many inputs under way as CONNECT allowed; some send more after a reconnect. That is taken, and counted: those
- * that it sent before it can have read an acknowledgement. More than there are packet ids cannot be. */
+/* Counts an input. Some brokers exceed the Receive Maximum after a reconnect, which is tolerated and counted in
+ * window_exceeded. Returns ERR_PROTOCOL if more inputs are unacknowledged than there are packet ids. */
 static int client_note_input(struct mqtt_client *c, const struct mqtt_publish *publish)
 {
     c->inputs++;
@@ -223,7 +226,8 @@ static void client_note_fresh(struct client_eviction *eviction, const struct mqt
     if (publish->qos > 0 && !publish->is_duplicate && eviction->fresh_count < ARRAY_COUNT(eviction->fresh))
         eviction->fresh[eviction->fresh_count++] = hash_of(publish);
 }
-/* Else an event that equals an earlier one to the byte would be taken for its repetition. */
+/* True if the message was first delivered on the evicting connection. Its DUP flag must then be ignored, or a new event
+ * with the same bytes as an earlier one would be dropped as a duplicate. */
 static bool client_was_fresh(struct client_eviction *eviction, const struct mqtt_publish *publish)
 {
     for (uint32_t i = 0; i < eviction->fresh_count; i++) {
@@ -241,7 +245,8 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
                                           .subscription = c->has_subscription_ids ? publish->subscription : c->subscription };
     if (publish->is_duplicate && c->has_new_ids && client_was_fresh(&c->eviction, publish)) message.is_duplicate = false;
     struct connection_stats *stats = c->base.options.stats;
-    uint64_t received = atomic_load_explicit(&stats->messages_received, memory_order_relaxed);       /* one writer: no locked instruction */
+    /* There is only one writer, so a load and a store avoid a locked instruction. */
+    uint64_t received = atomic_load_explicit(&stats->messages_received, memory_order_relaxed);
     atomic_store_explicit(&stats->messages_received, received + 1, memory_order_relaxed);
     if (c->outbox.withheld > 0 && publish->qos > 0) {
         if (publish->is_duplicate) c->settled += outbox_drop_withheld(&c->outbox, publish->id);
@@ -296,7 +301,8 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
         c->deaf_pings -= c->deaf_pings > 0;
         if (c->pings > 0 && --c->pings == 0) acceptance_on_answer(&c->acceptance);
         client_settle_doubtful(c);
-        if (!c->is_paused) client_release_withheld(c);   /* else inputs still lie in front of it */
+        /* While paused, the buffer may still contain redelivered inputs. */
+        if (!c->is_paused) client_release_withheld(c);
         client_known_answered(c);
         c->once.has_all_come = true;
         if (c->phase == CLIENT_UP) client_drain_answered(c);
@@ -311,18 +317,19 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
 
 static void client_on_broken(struct mqtt_client *c)
 {
-    client_end(c, client_is_up(c) ? CONNECTION_LOST : CONNECTION_BUSY, "the broker broke the protocol");
+    client_end(c, client_is_up(c) ? CONNECTION_LOST : CONNECTION_BUSY, "the broker violated the MQTT protocol");
 }
 
-/* ---- bytes --------------------------------------------------------------------------------------------------------------- */
-/* May the packet be handled now? A PUBLISH waits while the sinks are full, and for ever once we close. */
+/* ---- Framing and buffering ---- */
+/* True if the packet can be processed now. A PUBLISH is deferred under backpressure and is never processed during a
+ * close. */
 static bool client_may_take(struct mqtt_client *c, const struct mqtt_frame *frame)
 {
     if (mqtt_frame_type(frame) != MQTT_PUBLISH) return true;
     bool is_closing = c->phase == CLIENT_EMPTYING || c->phase == CLIENT_LEAVING;
     return client_is_evicting(c) || (!is_closing && !client_has_many(c) && c->base.options.events->can_take(c->base.options.self));
 }
-/* Tells of the payload of the first packet of *ahead, if that is whole and has one. */
+/* Consumes one packet from *ahead. If it is a complete PUBLISH, passes its payload to on_lookahead. */
 static void client_announce(struct mqtt_client *c, struct bytes *ahead)
 {
     struct mqtt_frame frame;
@@ -332,12 +339,13 @@ static void client_announce(struct mqtt_client *c, struct bytes *ahead)
     else if (mqtt_frame_type(&frame) == MQTT_PUBLISH && mqtt_publish_read(frame.first, body, c->is_v5, &publish) == 0)
         c->base.options.events->on_coming(c->base.options.self, publish.payload);
 }
-/* Handles whole packets at the front of `in`; returns how many bytes were used. Stops when the connection is another one. */
+/* Processes the complete packets at the front of `in` and returns the number of bytes consumed. Stops if a handler
+ * drops or replaces the link. */
 static size_t client_take_packets(struct mqtt_client *c, struct bytes in)
 {
     const struct tcp_link *link = c->link;
     size_t used = 0;
-    c->taken_ns = clock_monotonic_ns();          /* one look at the clock for all that came together */
+    c->taken_ns = clock_monotonic_ns(); /* Read the clock once per batch. */
     struct bytes ahead = bytes_of(in.data, c->base.tells_ahead > 0 ? in.length : 0);
     for (uint32_t i = 0; i < c->base.tells_ahead; i++) client_announce(c, &ahead);
     while (c->link == link && link != NULL) {
@@ -359,7 +367,8 @@ static size_t client_take_packets(struct mqtt_client *c, struct bytes in)
         if (rc != 0 && c->link == link) client_on_broken(c);
         if (rc != 0 || c->link != link) break;
         used += frame.head_bytes + kept;
-        if (is_oversized) {              /* what is skipped already belongs to a packet behind these */
+        /* Set skip_bytes only for an oversized packet, because it may already refer to a later packet. */
+        if (is_oversized) {
             size_t rest_bytes = frame.body_bytes - kept, here = in.length - used < rest_bytes ? in.length - used : rest_bytes;
             used += here;
             c->skip_bytes = rest_bytes - here;
@@ -367,8 +376,8 @@ static size_t client_take_packets(struct mqtt_client *c, struct bytes in)
     }
     return used;
 }
-/* An oversized PUBLISH that has to wait: what is beyond the part that is kept goes, or it would stand before the acknowledgements that
- * make room. Its header is made to fit. ERR_BUSY: the part that is kept is not all there. */
+/* Truncates a buffered oversized PUBLISH and rewrites its length, so that the acknowledgements after it can be read.
+ * Returns ERR_BUSY if the part to keep has not fully arrived. */
 static int client_shorten(struct mqtt_client *c, size_t at, struct mqtt_frame *frame)
 {
     size_t begin = at + frame->head_bytes, cut = frame->body_bytes - KEPT_PACKET_BYTES_MAX, rest = KEPT_PACKET_BYTES_MAX;
@@ -384,7 +393,7 @@ static int client_shorten(struct mqtt_client *c, size_t at, struct mqtt_frame *f
     frame->body_bytes = KEPT_PACKET_BYTES_MAX;
     return 0;
 }
-/* While inputs wait at the front of rx: handles what is behind them and no input, and closes the gaps. */
+/* While paused, processes the control packets between the buffered inputs and removes them from rx. */
 static void client_take_between(struct mqtt_client *c)
 {
     const struct tcp_link *link = c->link;
@@ -400,7 +409,8 @@ static void client_take_between(struct mqtt_client *c)
         size_t length = rc == 0 ? frame.head_bytes + frame.body_bytes : 0;
         bool is_input = rc == 0 && mqtt_frame_type(&frame) == MQTT_PUBLISH, is_at_most_once = is_input && (frame.first >> 1 & 3u) == 0;
         bool has_no_room = is_input && to - c->used_bytes > CLIENT_PAUSED_BYTES_MAX && !client_is_deaf(c);
-        if (has_no_room && (is_at_most_once || c->phase == CLIENT_EMPTYING)) {        /* closing: the others come again */
+        /* QoS 1 and 2 inputs that are dropped during a close will be redelivered. */
+        if (has_no_room && (is_at_most_once || c->phase == CLIENT_EMPTYING)) {
             atomic_fetch_add_explicit(&c->base.options.stats->messages_received, is_at_most_once, memory_order_relaxed);
             atomic_fetch_add_explicit(&c->base.options.stats->messages_dropped, is_at_most_once, memory_order_relaxed);
         } else if (is_input) {
@@ -418,7 +428,8 @@ static void client_take_between(struct mqtt_client *c)
     c->waiting_bytes = to;
     if (client_is_deaf(c)) tcp_link_pause(c->link);
 }
-/* While inputs wait, for room or until their outputs are acknowledged, it is we who wait: the next packet may be what they wait for. */
+/* Updates read coalescing. It is disabled while inputs are paused or unacknowledged, because the next packet may
+ * unblock them. */
 static void client_pace(struct mqtt_client *c, size_t bytes)
 {
     uint32_t before = c->pace.gather_bytes;
@@ -429,14 +440,15 @@ static void client_pace(struct mqtt_client *c, size_t bytes)
 static void client_take_bytes(struct mqtt_client *c, struct bytes bytes)
 {
     const struct tcp_link *link = c->link;
-    bool is_direct = c->rx.length == 0 && !c->is_paused;      /* nothing was left over: handled where it lies */
+    bool is_direct = c->rx.length == 0 && !c->is_paused; /* With nothing buffered, parse without copying. */
     if (!is_direct) bytes_buffer_append(&c->rx, bytes.data, bytes.length);
     if (c->is_paused) return;
     size_t used = client_take_packets(c, is_direct ? bytes : bytes_buffer_view(&c->rx));
     if (c->link == link && is_direct) bytes_buffer_append(&c->rx, bytes.data + used, bytes.length - used);
     else if (c->link == link) bytes_buffer_consume(&c->rx, used);
 }
-/* A full read ends within a packet. Of the next one only the rest of that packet needs to be copied: so many bytes. 0: there is nothing to gain. */
+/* Returns the number of bytes needed to complete the partial packet in rx. Only those bytes of the new read must be
+ * copied. Returns 0 if splitting the read would not help. */
 static size_t client_lacking_bytes(const struct mqtt_client *c, size_t read_bytes)
 {
     struct mqtt_frame frame;
@@ -450,7 +462,7 @@ void client_on_bytes(void *self, struct bytes bytes)
     const struct tcp_link *link = c->link;
     c->read_ms = client_now_ms(c);
     c->doubt_ms = 0;
-    if (c->phase == CLIENT_LEAVING) return;              /* they come again */
+    if (c->phase == CLIENT_LEAVING) return; /* The broker will redeliver unacknowledged inputs. */
     if (c->skip_bytes > 0) {
         size_t skipped = bytes.length < c->skip_bytes ? bytes.length : c->skip_bytes;
         c->skip_bytes -= skipped;
@@ -465,7 +477,8 @@ void client_on_bytes(void *self, struct bytes bytes)
     client_turn_end(c);
     client_close_step(c);
 }
-/* What is used of rx goes when it is the larger half: a broker may have sent many thousands that are taken a few at a time. */
+/* Marks bytes of rx as consumed. While paused, rx is compacted only after half of it is consumed, because it may
+ * contain thousands of inputs that are processed a few at a time. */
 static void client_use(struct mqtt_client *c, size_t used)
 {
     c->used_bytes += used;

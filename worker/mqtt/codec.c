@@ -1,12 +1,13 @@
+/* Encodes and decodes MQTT 3.1.1 and MQTT 5 packets. */
 #include "worker/mqtt/codec.h"
 
 
 
-/* ---- reading ------------------------------------------------------------------------------------------------------------- */
+/* ---- Decoding ---- */
 struct reader {
     const uint8_t *at;
     size_t left;
-    bool has_failed;                     /* sticky: checked once at the end */
+    bool has_failed; /* Stays set after an error, so callers check it once at the end. */
 };
 
 static struct reader reader_of(struct bytes in)
@@ -74,13 +75,14 @@ int mqtt_frame_read(struct bytes in, struct mqtt_frame *out)
     return ERR_PROTOCOL;
 }
 
-/* The properties that we read; the others are stepped over. */
+/* The MQTT 5 properties that the client uses. All others are skipped. */
 struct properties {
     uint32_t receive_max, packet_bytes_max, keepalive_s, qos_max, has_retain, has_subscription_ids;
     uint32_t subscription;
 };
 
-/* Length rule of a property by identifier (MQTT 5, table 2-4): 1, 2, 4 bytes, 'v'arint, 's'tring or binary, 'p'air, 0 unknown. */
+/* Returns the encoding of a property (MQTT 5, table 2-4): 1, 2 or 4 for an integer of that size, 'v' for a varint, 's'
+ * for a string or binary data, 'p' for a string pair, or 0 if unknown. */
 static int property_form(uint32_t id)
 {
     switch (id) {
@@ -122,7 +124,7 @@ static bool read_block(struct bytes block, struct properties *out)
     while (r.left > 0 && !r.has_failed) read_property(&r, out);
     return !r.has_failed;
 }
-/* Inline, as most messages have none: their reader then stays in registers. */
+/* Inlined so that the reader stays in registers in the common case of a message without properties. */
 static inline void read_properties(struct reader *r, struct properties *out)
 {
     struct bytes block = read_bytes(r, read_varint(r));
@@ -135,7 +137,7 @@ int mqtt_connack_read(struct bytes body, bool is_v5, struct mqtt_connack *out)
     struct properties p = { .receive_max = UINT16_MAX, .packet_bytes_max = UINT32_MAX, .qos_max = 2, .has_retain = 1,
                             .has_subscription_ids = is_v5 };
     uint32_t flags = read_u8(&r), code = read_u8(&r);
-    /* A broker of an older version answers a version 5 CONNECT with two bytes. */
+    /* An older broker responds to an MQTT 5 CONNECT with a two-byte CONNACK that has no properties. */
     if (is_v5 && r.left > 0) read_properties(&r, &p);
     if (r.has_failed || flags > 1 || p.receive_max == 0) return ERR_PROTOCOL;
     *out = (struct mqtt_connack){ .code = (uint8_t)code, .has_session = flags == 1, .receive_max = (uint16_t)p.receive_max,
@@ -188,7 +190,7 @@ int mqtt_disconnect_read(struct bytes body, uint8_t *code)
     return 0;
 }
 
-/* ---- writing ------------------------------------------------------------------------------------------------------------- */
+/* ---- Encoding ---- */
 static size_t varint_bytes(size_t value)
 {
     return value < 128 ? 1 : value < 16384 ? 2 : value < 2097152 ? 3 : 4;
@@ -224,7 +226,7 @@ static uint8_t *put_string(uint8_t *at, struct text string)
     INVARIANT(string.length <= UINT16_MAX);
     return put_bytes(put_u16(at, (uint32_t)string.length), string.data, string.length);
 }
-/* Room for a packet whose body has `body_bytes`; the fixed header is written. */
+/* Reserves space for a packet, writes its fixed header and returns a pointer to the body. */
 static inline uint8_t *begin(struct bytes_buffer *out, uint8_t first, size_t body_bytes)
 {
     uint8_t *at = bytes_buffer_reserve(out, 1 + varint_bytes(body_bytes) + body_bytes);
@@ -284,7 +286,8 @@ void mqtt_ack_write(struct bytes_buffer *out, enum mqtt_type type, uint16_t id)
     end(out, put_u16(put_u8(put_u8(bytes_buffer_reserve(out, 4), (uint32_t)type << 4 | flags), 2), id));
 }
 
-/* With MQTT 5 the retained messages come to a new subscription only: the next owner of a session subscribes again. */
+/* In MQTT 5, retained messages are requested only for new subscriptions, because each new owner of a session subscribes
+ * again. */
 void mqtt_subscribe_write(struct bytes_buffer *out, const struct mqtt_subscribe *s, bool is_v5)
 {
     size_t properties = s->subscription > 0 ? 1 + varint_bytes(s->subscription) : 0, body = 2 + (is_v5 ? 1 + properties : 0);

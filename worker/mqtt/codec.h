@@ -1,5 +1,6 @@
-/* MQTT 3.1.1 and 5 packets <-> bytes (OASIS MQTT 3.1.1, 2014; MQTT 5.0, 2019), as far as a client needs them. Pure:
- * decoding borrows from the input and checks every length; encoding appends to a buffer. */
+/* Encodes and decodes the packets that an MQTT client needs (OASIS MQTT 3.1.1, 2014, and MQTT 5.0, 2019). Decoders
+ * check every length, return ERR_PROTOCOL for a malformed packet, and borrow from their input. Their `body` argument is
+ * the packet without its fixed header. Encoders append to a buffer. This module has no state and does no I/O. */
 #pragma once
 
 #include <stdbool.h>
@@ -15,29 +16,29 @@ enum mqtt_type {
     MQTT_UNSUBSCRIBE = 10, MQTT_UNSUBACK = 11, MQTT_PINGREQ = 12, MQTT_PINGRESP = 13, MQTT_DISCONNECT = 14
 };
 
-/* ---- the fixed header ---- */
+/* ---- Fixed header ---- */
 struct mqtt_frame {
-    uint8_t first;                       /* type and flags */
-    size_t head_bytes;                   /* fixed header */
-    size_t body_bytes;                   /* what follows it */
+    uint8_t first; /* Packet type and flags. */
+    size_t head_bytes; /* Size of the fixed header. */
+    size_t body_bytes; /* The Remaining Length field. */
 };
-/* 0, ERR_BUSY: more bytes are needed to know, ERR_PROTOCOL: no packet begins like this. */
+/* Parses a fixed header. Returns ERR_BUSY if more bytes are needed and ERR_PROTOCOL if the header is invalid. */
 MUST_CHECK int mqtt_frame_read(struct bytes in, struct mqtt_frame *out);
 static inline enum mqtt_type mqtt_frame_type(const struct mqtt_frame *frame)
 {
     return (enum mqtt_type)(frame->first >> 4);
 }
 
-/* ---- what a broker sends; `body` is behind the fixed header; ERR_PROTOCOL: malformed ---- */
+/* ---- Decoding ---- */
 struct mqtt_connack {
-    uint8_t code;                        /* 0: accepted */
+    uint8_t code; /* 0 if the connection was accepted. */
     bool has_session;
-    uint16_t receive_max;                /* 65535 if the broker does not say */
-    uint32_t packet_bytes_max;           /* UINT32_MAX if it does not say */
-    uint16_t keepalive_s;                /* the broker's wish; 0: ours stands */
-    uint8_t qos_max;                     /* 2 if it does not say */
-    bool has_retain;                     /* retained messages, unless it says no */
-    bool has_subscription_ids;           /* MQTT 5, unless it says no */
+    uint16_t receive_max; /* Defaults to 65535. */
+    uint32_t packet_bytes_max; /* Defaults to UINT32_MAX. */
+    uint16_t keepalive_s; /* Server Keep Alive, or 0 to use the client's value. */
+    uint8_t qos_max; /* Defaults to 2. */
+    bool has_retain; /* Retained messages are supported. Defaults to true. */
+    bool has_subscription_ids; /* Defaults to true in MQTT 5. */
 };
 struct mqtt_publish {
     struct text topic;
@@ -46,31 +47,31 @@ struct mqtt_publish {
     uint8_t qos;
     bool is_duplicate;
     bool is_retained;
-    uint32_t subscription;               /* read: the lowest identifier of those that it came by; 0: of none */
+    uint32_t subscription; /* Lowest subscription identifier of a received message, or 0. */
 };
 struct mqtt_suback {
     uint16_t id;
-    struct bytes codes;                  /* one a filter; 0x80 and above: refused */
+    struct bytes codes; /* One reason code per filter. Codes from 0x80 are failures. */
 };
 MUST_CHECK int mqtt_connack_read(struct bytes body, bool is_v5, struct mqtt_connack *out);
-/* `body` may be cut at its end (an oversized payload): everything in front of the payload must be there. */
+/* The payload in `body` may be truncated, but everything before the payload must be present. */
 MUST_CHECK int mqtt_publish_read(uint8_t first, struct bytes body, bool is_v5, struct mqtt_publish *out);
-/* PUBACK, PUBREC, PUBREL and PUBCOMP: id and reason code (0 if there is none). */
+/* Reads the packet id and reason code of a PUBACK, PUBREC, PUBREL or PUBCOMP. A missing code is read as 0. */
 MUST_CHECK int mqtt_ack_read(struct bytes body, bool is_v5, uint16_t *id, uint8_t *code);
 MUST_CHECK int mqtt_suback_read(struct bytes body, bool is_v5, struct mqtt_suback *out);
-/* The reason of a DISCONNECT; 0 if there is none. */
+/* Reads the reason code of a DISCONNECT. A missing code is read as 0. */
 MUST_CHECK int mqtt_disconnect_read(struct bytes body, uint8_t *code);
 
-/* ---- what we send ---- */
+/* ---- Encoding ---- */
 struct mqtt_connect {
     const char *client_id;
-    const char *username;                /* NULL: none */
-    const char *password;                /* NULL: none */
+    const char *username; /* May be NULL. */
+    const char *password; /* May be NULL. */
     uint16_t keepalive_s;
     bool is_v5;
     bool is_clean;
-    uint32_t session_expiry_s;           /* MQTT 5 */
-    uint16_t receive_max;                /* MQTT 5: unacknowledged publications the broker may have under way to us */
+    uint32_t session_expiry_s; /* MQTT 5 only. */
+    uint16_t receive_max; /* Maximum number of unacknowledged messages that the broker may send. MQTT 5 only. */
 };
 void mqtt_connect_write(struct bytes_buffer *out, const struct mqtt_connect *connect);
 /* `id` is 0 at QoS 0. */
@@ -82,14 +83,14 @@ struct mqtt_filter {
 };
 struct mqtt_subscribe {
     uint16_t id;
-    uint32_t subscription;               /* MQTT 5: identifier that messages will carry; 0: none */
+    uint32_t subscription; /* MQTT 5 subscription identifier, or 0 for none. */
     const struct mqtt_filter *filters;
     size_t count;
 };
 void mqtt_subscribe_write(struct bytes_buffer *out, const struct mqtt_subscribe *subscribe, bool is_v5);
 void mqtt_unsubscribe_write(struct bytes_buffer *out, uint16_t id, const char *const *filters, size_t count, bool is_v5);
 void mqtt_pingreq_write(struct bytes_buffer *out);
-/* is_forgetting (MQTT 5): the broker ends the session. */
+/* In MQTT 5, `deletes_session` sets the session expiry to 0, so that the broker deletes the session. */
 void mqtt_disconnect_write(struct bytes_buffer *out, bool is_v5, bool is_forgetting);
-/* Bytes of a PUBLISH on the wire. */
+/* Returns the encoded size of a PUBLISH packet in bytes. */
 size_t mqtt_publish_bytes(const struct mqtt_publish *publish, bool is_v5);

@@ -1,10 +1,11 @@
+/* Assigns and tracks the packet ids of QoS 2 outputs. qos2.h describes the protocol. */
 #include "worker/mqtt/once.h"
 
 #include <string.h>
 
 #include "common/base/mem.h"
 
-/* Row 0: without an input. */
+/* Returns the packet id for a row and slot. Row 0 is for outputs without an input. */
 static uint16_t id_at(uint32_t row, uint32_t slot)
 {
     return (uint16_t)(ONCE_FIRST_ID + row * ONCE_SLOTS + slot);
@@ -25,7 +26,7 @@ void once_free(struct once *once)
     free(once->outputs);
     *once = (struct once){ 0 };
 }
-/* What is released stays so if the broker still knows of it. */
+/* The state of released outputs survives a reconnect only if the broker still has the session. */
 bool once_on_up(struct once *once, bool has_session, uint32_t quota)
 {
     once->quota = quota;
@@ -61,12 +62,13 @@ static void recover_id(const struct once *once, uint16_t id, void (*release)(voi
 void once_recover(struct once *once, uint64_t next_number, uint64_t unreleased_from, void (*release)(void *self, uint16_t id), void *self)
 {
     for (uint16_t id = ONCE_FIRST_ID; unreleased_from == 0 && !once_is_numbered(once, id); id++) recover_id(once, id, release, self);
-    for (uint64_t at = next_number + ONCE_SLOTS; once->rows == 0 && at < next_number + 2 * ONCE_SLOTS; at++)     /* those before may have been sent */
+    /* Skip the ids of the next QOS2_SLOTS outputs, which may have been sent already and must stay unreleased. */
+    for (uint64_t at = next_number + ONCE_SLOTS; once->rows == 0 && at < next_number + 2 * ONCE_SLOTS; at++)
         if (unreleased_from == 0 || at >= unreleased_from + 2 * ONCE_SLOTS) recover_id(once, once_claim_number(once, at), release, self);
     once->is_recovering = false;
 }
 
-/* ---- inputs -------------------------------------------------------------------------------------------------------------- */
+/* ---- Inputs ---- */
 static struct once_input *input_find(const struct once *once, uint16_t id)
 {
     const struct once_input *input = &once->inputs[id % ONCE_SLOTS];
@@ -89,7 +91,7 @@ void once_end(struct once *once, uint16_t id, void (*release)(void *self, uint16
     for (uint32_t i = 0; i < input->outputs; i++) {
         uint16_t output = id_at(1 + i, id % ONCE_SLOTS);
         if (once_output(once, output)->phase == ONCE_RECEIVED) release(self, output);
-        once_output(once, output)->input = 0;              /* the broker may use the id again */
+        once_output(once, output)->input = 0; /* The broker may reuse the input's packet id. */
     }
     *input = (struct once_input){ 0 };
 }
@@ -98,11 +100,12 @@ void once_end_former(struct once *once, uint16_t id, void (*release)(void *self,
     for (uint32_t row = 1; row <= once->rows; row++) release(self, id_at(row, id % ONCE_SLOTS));
 }
 
-/* ---- outputs ------------------------------------------------------------------------------------------------------------- */
+/* ---- Outputs ---- */
 uint16_t once_claim(struct once *once, uint16_t id, bool is_repeated)
 {
     struct once_input *input = &once->inputs[id % ONCE_SLOTS];
-    if (once->outputs == NULL) make_ids(once, 0);        /* an earlier version of the program asked for it */
+    /* The QoS 2 output may be inherited from an earlier version of the program. */
+    if (once->outputs == NULL) make_ids(once, 0);
     if (id == 0 || once->rows == 0 || (input->id != 0 && input->id != id)) return 0;
     input->id = id;
     input->is_repeated = is_repeated;
@@ -123,16 +126,18 @@ void once_on_received_number(struct once *once, uint16_t id, uint64_t number)
 }
 void once_release(struct once *once, uint64_t number, void (*release)(void *self, uint16_t id), void *self)
 {
-    for (uint64_t at = number + 1; at <= number + 2 * ONCE_SLOTS && once->outputs != NULL && once->rows == 0; at++) {       /* passed on in this order */
+    /* Release the oldest output first, because the broker forwards outputs in PUBREL order. */
+    for (uint64_t at = number + 1; at <= number + 2 * ONCE_SLOTS && once->outputs != NULL && once->rows == 0; at++) {
         uint16_t id = once_claim_number(once, at);
         struct once_output *output = once_output(once, id);
         if (output->phase != ONCE_RECEIVED || output->position > number) continue;
-        *output = (struct once_output){ 0 };             /* its place is free when the broker has read this */
+        /* The output stops counting against the quota when the broker reads the PUBREL. */
+        *output = (struct once_output){ 0 };
         once->under_way--;
         release(self, id);
     }
 }
-/* Of the output that has to be done before this one: ONCE_SLOTS before it. */
+/* Returns the id of the output QOS2_SLOTS numbers earlier, which must complete before `id` can be used. */
 static uint16_t id_before(const struct once *once, uint16_t id)
 {
     return id_at(once->rows + 1, ((uint32_t)id - id_at(once->rows + 1, 0) + ONCE_SLOTS) % (2 * ONCE_SLOTS));

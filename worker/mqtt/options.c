@@ -1,13 +1,13 @@
-/* Reading the parameters of an mqtt connector; the broker's reasons in words. */
+/* Parses MQTT connector parameters and describes MQTT reason codes. */
 #include "worker/mqtt/options.h"
 
 #include "common/base/mem.h"
 #include "common/base/url.h"
 
 #define PATIENCE_MS_MAX 600000u
-#define WINDOW_DEFAULT 64u               /* paho searches its lists for each message: larger windows are slower */
+#define WINDOW_DEFAULT 64u /* Larger windows are slower, because Paho searches its lists for each message. */
 
-/* Of `url`: mqtt://, mqtts://, ws:// or wss://, [user[:password]@]host[:port][/path]. */
+/* Parses scheme://[user[:password]@]host[:port][/path], where the scheme is mqtt, mqtts, ws or wss. */
 static int read_url(struct mqtt_options *o, const char *source, uint16_t *port, struct text_builder *why)
 {
     struct url url;
@@ -15,7 +15,7 @@ static int read_url(struct mqtt_options *o, const char *source, uint16_t *port, 
     int rc = url_parse_with_user(&url, source, URL_MQTT | URL_WEBSOCKET, &problem);
     bool is_websocket = rc == 0 && url.kind == URL_WEBSOCKET, has_path = rc == 0 && url.target[0] != '\0' && strcmp(url.target, "/") != 0;
     if (rc == 0 && has_path && !is_websocket) {
-        problem = "must have no path: the parameter topic names the topic";
+        problem = "must not have a path; use the topic parameter to set the topic";
         rc = ERR_INVALID;
     }
     if (rc != 0) {
@@ -30,7 +30,8 @@ static int read_url(struct mqtt_options *o, const char *source, uint16_t *port, 
     if (url.has_user && url.password[0] != '\0') o->url_password = mem_strdup(url.password);
     return 0;
 }
-/* `url`; else `host`, a name or an address, in brackets or not. */
+/* Reads the broker address from `url`, or else from `host`. The host is a name or an IP address, optionally in
+ * brackets. */
 static int read_address(struct mqtt_options *o, const struct connector_params *params, uint16_t *port, struct text_builder *why)
 {
     struct text host = text_of(connector_param(params, "host", NULL));
@@ -49,7 +50,7 @@ static int read_websocket(struct mqtt_options *o, const struct connector_params 
     const char *path = connector_param(params, "websocket", NULL);
     if (path != NULL) mem_replace(&o->websocket_path, path);
     if (o->websocket_path == NULL || o->websocket_path[0] == '/') return 0;
-    text_append_cstr(why, "parameter websocket must be a path: /mqtt");
+    text_append_cstr(why, "parameter websocket must be a path such as /mqtt");
     return ERR_INVALID;
 }
 static uint16_t usual_port(const struct mqtt_options *o)
@@ -126,7 +127,7 @@ void mqtt_append_broker(struct text_builder *out, const struct mqtt_options *opt
     text_append_cstr(out, ": ");
 }
 
-/* ---- reasons (MQTT 3.1.1 section 3.2.2.3, MQTT 5 section 2.4) ------------------------------------------------------------- */
+/* ---- Reason codes (MQTT 3.1.1 section 3.2.2.3, MQTT 5 section 2.4) ---- */
 static const struct {
     int code;
     const char *text;
@@ -158,7 +159,7 @@ static const struct {
     { 0x99, "payload format not accepted" },
     { 0x9A, "retained messages not supported" },
     { 0x9B, "QoS not supported" },
-    { 0x98, "ended by the broker's operator" },
+    { 0x98, "disconnected by the broker's administrator" },
     { 0x9C, "use another broker" },
     { 0x9D, "broker has moved" },
     { 0x9E, "shared subscriptions not supported" },

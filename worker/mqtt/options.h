@@ -1,4 +1,4 @@
-/* What the parameters of an mqtt connector mean, and what a broker's reason codes mean; the same for every client. */
+/* MQTT connector parameters and reason codes, shared by both MQTT clients. */
 #pragma once
 
 #include <stdbool.h>
@@ -6,37 +6,39 @@
 
 #include "worker/connector/connector.h"
 
-/* The clients; which one a connector has is its parameter `client`. */
+/* The connector's `client` parameter selects one of these classes. */
 extern const struct connection_class mqtt_native_class;
 extern const struct connection_class mqtt_paho_class;
 
-struct mqtt_options {                    /* texts are borrowed from the parameters, except the owned ones */
-    char *host;                          /* owned */
-    char *address;                       /* "host:port", owned; "tls host:port" */
-    char *websocket_path;                /* "/mqtt", owned; NULL: MQTT lies in the TCP stream itself */
-    char *url_username, *url_password;   /* owned; of `url` */
+struct mqtt_options { /* Strings are borrowed from the connector parameters unless marked as owned. */
+    char *host; /* Owned. */
+    char *address; /* For example "host:port" or "tls host:port". Owned. */
+    char *websocket_path; /* For example "/mqtt", or NULL if WebSocket is not used. Owned. */
+    char *url_username, *url_password; /* Credentials from the `url` parameter. Owned. */
     uint16_t port;
-    const char *username;                /* NULL: none */
+    const char *username; /* May be NULL. */
     const char *password;
-    const char *ca_file;                 /* NULL: the system's */
+    const char *ca_file; /* NULL selects the system trust store. */
     const char *cert_file;
     const char *key_file;
     bool is_tls;
     bool is_clean;
     bool is_v5;
     uint32_t keepalive_s;
-    uint32_t silence_ms;                 /* the network may leave our packets unanswered so long; 0: as long as the kernel likes */
-    uint32_t answer_ms;                  /* the broker may leave a request unanswered so long */
-    uint32_t session_expiry_s;           /* MQTT 5: how long the broker keeps the session of a pipeline that is nowhere */
-    uint32_t window;                     /* publications sent and not acknowledged */
-    uint32_t inflight;                   /* inputs received and not acknowledged */
+    uint32_t silence_ms; /* Timeout for TCP acknowledgements. 0 uses the kernel default. */
+    uint32_t answer_ms; /* Timeout for the broker's response to an MQTT request. */
+    uint32_t session_expiry_s; /* How long the broker keeps a disconnected session. MQTT 5 only. */
+    uint32_t window; /* Maximum number of unacknowledged outputs. */
+    uint32_t inflight; /* Maximum number of unacknowledged inputs. */
 };
+/* Parses the parameters. Returns ERR_INVALID with a message in *why. On success, free *out with mqtt_options_free. */
 MUST_CHECK int mqtt_options_read(struct mqtt_options *out, const struct connector_params *params, struct text_builder *why);
 void mqtt_options_free(struct mqtt_options *options);
-void mqtt_append_broker(struct text_builder *out, const struct mqtt_options *options);     /* "broker c1:1883: ", how its errors begin */
+/* Appends an error prefix such as "broker c1:1883: ". */
+void mqtt_append_broker(struct text_builder *out, const struct mqtt_options *options);
 
-/* A CONNACK code (3.1.1: 1 to 5; MQTT 5: from 128), a SUBACK or DISCONNECT reason as a fragment of a sentence; static. */
+/* Returns a static description of an MQTT 3.1.1 CONNACK code (1 to 5) or an MQTT 5 reason code (128 and above). */
 const char *mqtt_reason_text(int code);
-enum connection_end mqtt_connack_end(int code);           /* is it final until somebody changes something? */
+enum connection_end mqtt_connack_end(int code); /* Classifies a CONNACK failure as temporary or permanent. */
 bool mqtt_is_version_refusal(int code);
-bool mqtt_is_publication_refusal(int code);                /* of a DISCONNECT: a publication may be why */
+bool mqtt_is_publication_refusal(int code); /* True if a publication may have caused this DISCONNECT reason. */

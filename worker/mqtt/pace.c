@@ -1,13 +1,14 @@
-/* The rate is looked at every LOOK_NS. That the other side waits for us nevertheless shows only in that nothing more comes: then it is
- * tried again after PAUSE_NS, after twice that, four times, ... */
+/* Computes the read threshold from the message rate, which is sampled every SAMPLE_NS. A gap in the traffic is the only
+ * sign that coalescing has stalled the sender. Coalescing is then retried with exponential backoff, starting at
+ * PAUSE_NS. */
 #include "worker/mqtt/pace.h"
 
 #define LOOK_NS 50000000u
 #define SECOND_NS UINT64_C(1000000000)
 #define PAUSE_NS UINT64_C(100000000)
-#define WRONG_MAX 9u                     /* at most 51 s without another try */
+#define WRONG_MAX 9u /* Limits the backoff to 51 s. */
 #define GATHERED_MESSAGES_MAX 16u
-#define MESSAGES_A_READ_MAX 4u           /* who gets more together already gains little */
+#define MESSAGES_A_READ_MAX 4u /* Coalescing gains little if reads already return this many messages. */
 
 static void pace_begin_look(struct pace *pace, uint64_t now_ns)
 {
@@ -15,7 +16,7 @@ static void pace_begin_look(struct pace *pace, uint64_t now_ns)
     pace->bytes = 0;
     pace->messages = pace->reads = 0;
 }
-/* May it gather, by what was counted since the last look? */
+/* True if the current sample justifies coalescing. */
 static bool pace_is_worth(const struct pace *pace, uint64_t now_ns)
 {
     uint64_t rate = pace->messages * SECOND_NS / (now_ns - pace->look_ns);
@@ -42,7 +43,8 @@ void pace_on_read(struct pace *pace, uint64_t now_ns, size_t bytes, uint32_t mes
 }
 void pace_stop(struct pace *pace, uint64_t now_ns)
 {
-    if (now_ns - pace->began_ns >= PAUSE_NS) pace->wrong_in_a_row = 0;      /* it was right for long: the flow has just ended */
+    /* After a long run without stalls, assume that the burst simply ended. */
+    if (now_ns - pace->began_ns >= PAUSE_NS) pace->wrong_in_a_row = 0;
     pace->not_before_ns = now_ns + (PAUSE_NS << pace->wrong_in_a_row);
     if (pace->wrong_in_a_row < WRONG_MAX) pace->wrong_in_a_row++;
     pace->gather_bytes = 0;

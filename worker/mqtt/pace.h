@@ -1,32 +1,34 @@
-/* How many bytes of a connection may gather in the kernel before it wakes the reader. A broker sends small messages one by one; at many
- * thousands a second the wake, the read and the write for each of them cost more than all else. So they are then taken several at a
- * time, as network cards coalesce interrupts, for a delay of about PACE_GATHER_US. Below PACE_BEGIN_RATE nothing is ever delayed. Of
- * messages that it wants answered a broker has a window under way: half of it may gather while it sends the other half. Pure; times are
- * those of one clock. */
+/* Read coalescing, similar to interrupt coalescing in network cards. A broker sends small messages one at a time. At
+ * high rates, the wake-up, read and write for each message dominate the cost. This module computes how many bytes the
+ * kernel should buffer before it wakes the reader.
+ *
+ * Coalescing starts at PACE_BEGIN_RATE and adds about PACE_GATHER_US of latency. At most half of the broker's in-flight
+ * window is buffered, so the broker can keep sending. This module does no I/O. All times must come from the same
+ * clock. */
 #pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
-#define PACE_GATHER_US 250u              /* what gathers in so long is taken together */
-#define PACE_BEGIN_RATE 10000u           /* messages a second */
+#define PACE_GATHER_US 250u /* Messages that arrive within this time are read together. */
+#define PACE_BEGIN_RATE 10000u /* Messages per second. */
 #define PACE_END_RATE 8000u
-#define PACE_TICK_MS 1u                  /* gathering: who has read nothing from one tick to the next reads what there is */
+#define PACE_TICK_MS 1u /* Coalescing stops if no read occurs for a whole tick. */
 
-struct pace {                            /* of one connection; zeroed: it does not gather */
-    uint64_t look_ns;                    /* begin of what is counted here: */
+struct pace { /* Per-connection state. Coalescing is off in a zeroed struct. */
+    uint64_t look_ns; /* Start of the current rate sample. */
     uint64_t bytes;
     uint32_t messages, reads;
-    uint32_t gather_bytes;               /* the answer; 0: the reader is woken for every byte */
-    uint64_t began_ns;                   /* since when it gathers */
-    uint64_t not_before_ns;              /* after it was wrong */
+    uint32_t gather_bytes; /* The computed read threshold, or 0 if coalescing is off. */
+    uint64_t began_ns; /* Time at which coalescing started. */
+    uint64_t not_before_ns; /* End of the backoff after a stall. */
     uint32_t wrong_in_a_row;
-    bool has_read;                       /* since the last tick */
+    bool has_read; /* A read occurred since the last tick. */
 };
-/* One read brought so many bytes, and in them so many messages. window: the sender waits when so many are not answered; UINT32_MAX: never. */
+/* Records one read. `window` is the sender's limit on unacknowledged messages, or UINT32_MAX if there is no limit. */
 void pace_on_read(struct pace *pace, uint64_t now_ns, size_t bytes, uint32_t messages, uint32_t window);
-/* To be called each PACE_TICK_MS while it gathers: what has not come by now is not awaited. */
+/* Call every PACE_TICK_MS while coalescing. Stops coalescing if nothing was read since the last tick. */
 void pace_on_tick(struct pace *pace, uint64_t now_ns);
-/* Gathers no more, and for a while not again: the sender waits. */
+/* Stops coalescing and starts a backoff, because the sender may be waiting for acknowledgements. */
 void pace_stop(struct pace *pace, uint64_t now_ns);

@@ -1,8 +1,8 @@
-/* MQTT by the paho library: the class of connector.h on the data thread's side.
+/* The MQTT connection class that uses the Paho library. This file contains the part that runs on the data thread.
  *
- * paho acknowledges an input when its callback returns, before anything was done with it. So a crash may lose what waits here;
- * an orderly close must not: it lets the outbox run empty, disconnects, works off what came in until then and, if that caused
- * outputs, sends them on a last connection of its own (farewell). */
+ * Paho acknowledges an input when its callback returns, before the input is processed, so a crash can lose queued
+ * inputs. A graceful close avoids the loss. It drains the outbox, disconnects and processes the queued inputs. Any
+ * resulting outputs are sent on a separate final connection. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -13,49 +13,52 @@
 #include "worker/mqtt/options.h"
 #include "worker/mqtt/paho_link.h"
 
-#define BATCH_MESSAGES_MAX 512u          /* then the loop's other pipelines have their turn */
+#define BATCH_MESSAGES_MAX 512u /* Yield to the loop's other pipelines after this many messages. */
 #define FULL_PUBLICATIONS 1024u
 #define FULL_BYTES (1u << 20)
-#define DRAIN_LOOK_MS 1000u              /* the library tells of no ping: so long without a message, and the session counts as empty */
-#define CLOSE_IDLE_TICKS (5u * CONNECTION_CLOSE_TICKS)  /* without progress: to the broker the inputs are done with, and what is left is lost */
-#define WHY_MS 1000u                     /* for a broker to say what it has against our certificate */
+/* Paho does not expose pings, so the session counts as empty after this long without a message. */
+#define DRAIN_LOOK_MS 1000u
+/* Ticks without progress before a close is aborted. The limit is generous, because queued inputs are already
+ * acknowledged and would be lost. */
+#define CLOSE_IDLE_TICKS (5u * CONNECTION_CLOSE_TICKS)
+#define WHY_MS 1000u /* How long the TLS diagnosis waits for the broker to reject the client certificate. */
 
 enum paho_phase {
     PHASE_IDLE,
     PHASE_CONNECTING,
     PHASE_UP,
-    PHASE_EMPTYING,                      /* closing: up, takes no inputs, waits for the outbox */
-    PHASE_WORKING_OFF,                   /* closing: disconnected, handles what came in before */
-    PHASE_FAREWELL,                      /* closing: the last connection, under way or up */
-    PHASE_CLOSED,                        /* frees itself with the next wake-up */
+    PHASE_EMPTYING, /* Closing. Still connected, processes no inputs and drains the outbox. */
+    PHASE_WORKING_OFF, /* Closing. Disconnected, and processes the queued inputs. */
+    PHASE_FAREWELL, /* Closing. The final connection is being established or is up. */
+    PHASE_CLOSED, /* The next wake-up frees the connection. */
 };
 struct paho {
     struct connection base;
     struct mqtt_options mqtt;
     struct paho_link link;
-    struct tcp_link *why;                /* NULL, or asks why TLS does not work: see paho_ask_why */
+    struct tcp_link *why; /* Non-NULL while paho_diagnose_tls is in progress. */
     struct outbox outbox;
-    struct acceptance acceptance;        /* of publications by the broker */
+    struct acceptance acceptance;
     enum paho_phase phase;
-    bool is_v5;                          /* of the next attempt */
+    bool is_v5; /* The next attempt uses MQTT 5. */
     bool is_farewell_up;
     bool was_full;
-    bool has_sent;                       /* in this wake-up: that packet acknowledges what has come */
+    bool has_sent; /* A packet was sent during this wake-up, so no separate TCP ACK is needed. */
     enum connection_close how;
     uint32_t window;
     struct thread_task wake;
-    _Atomic bool is_awake;               /* the wake-up is posted */
-    uv_timer_t timer;                    /* until a connection has stood; looks of a drain; bound of a close */
-    char *const *former;                 /* to be given up when what is wanted is subscribed; borrowed */
+    _Atomic bool is_awake; /* A wake-up is already posted. */
+    uv_timer_t timer; /* Shared by the stability delay, the TLS diagnosis, drain checks and the close timeout. */
+    char *const *former; /* Filters to unsubscribe from after subscribing. Borrowed. */
     size_t former_count;
-    uint32_t subscription;               /* what the filters of now are known by */
-    bool has_subscription_ids;           /* the broker tells by which one a message came */
-    uint64_t drain_received;             /* messages when the drain looked last */
-    uint32_t failed;                     /* publications given up here, to be told */
-    uint64_t worked;                     /* inputs handled and outputs settled */
-    uint64_t close_worked;               /* the same at the last tick of the close */
+    uint32_t subscription; /* Subscription identifier of the current filters. */
+    bool has_subscription_ids; /* The broker supports subscription identifiers. */
+    uint64_t drain_received; /* Message count at the last drain check. */
+    uint32_t failed; /* Discarded publications not yet reported through on_settled. */
+    uint64_t worked; /* Number of processed inputs plus settled outputs. */
+    uint64_t close_worked; /* Value of `progress` at the last close tick. */
     unsigned close_idle_ticks;
-    bool is_farewell_due;                /* false after an attempt that failed, until the next tick */
+    bool is_farewell_due; /* Cleared after a failed attempt, to delay the retry until the next tick. */
 };
 
 static struct paho *paho_of(struct connection *connection)
@@ -71,7 +74,7 @@ static void on_link_wake(struct paho_link *link)
     paho_wake(container_of(link, struct paho, link));
 }
 
-/* ---- sending ------------------------------------------------------------------------------------------------------------- */
+/* ---- Sending ---- */
 static void paho_set_inflight(struct paho *paho)
 {
     atomic_store_explicit(&paho->base.options.stats->inflight_messages, paho->outbox.sent, memory_order_relaxed);
@@ -104,7 +107,7 @@ static enum paho_send paho_send_one(struct paho *paho, struct outbox_item *item)
     enum paho_send sent = paho_link_send(&paho->link, item);
     paho->has_sent |= sent == PAHO_SENT;
     if (sent == PAHO_SENT) acceptance_on_sent(&paho->acceptance, item, bytes, verdict == ACCEPTANCE_SEND_ALONE, paho_now_ms(paho));
-    if (sent == PAHO_SEND_NEVER) paho_refused(paho, item, "the client library does not take it");
+    if (sent == PAHO_SEND_NEVER) paho_refused(paho, item, "rejected by the Paho client library");
     return sent;
 }
 static void paho_send_waiting(struct paho *paho)
@@ -138,7 +141,7 @@ static void paho_flush(struct connection *connection)
     paho_send_waiting(paho_of(connection));
 }
 
-/* ---- connecting ---------------------------------------------------------------------------------------------------------- */
+/* ---- Connecting ---- */
 static void paho_connect(struct connection *connection)
 {
     struct paho *paho = paho_of(connection);
@@ -164,7 +167,7 @@ static void paho_finish(struct paho *paho)
 {
     paho_link_down(paho);
     paho->phase = PHASE_CLOSED;
-    paho_wake(paho);                     /* the handle is gone: nobody else wakes us any more */
+    paho_wake(paho); /* The handle is destroyed, so no callback will post the final wake-up. */
 }
 static void paho_farewell(struct paho *paho)
 {
@@ -176,7 +179,7 @@ static void paho_farewell(struct paho *paho)
                                                            .is_clean = true });
 }
 
-/* The connection of a close ended before its work: what is left goes by another one, a tick later. */
+/* Handles a disconnect during a close. Remaining outputs are sent on a new connection after the next tick. */
 static void paho_interrupted(struct paho *paho)
 {
     struct bytes record;
@@ -190,7 +193,7 @@ static void paho_interrupted(struct paho *paho)
     paho_wake(paho);
 }
 
-/* ---- what the link says -------------------------------------------------------------------------------------------------- */
+/* ---- Link events ---- */
 static void paho_on_connected(struct paho *paho, const struct paho_event *event)
 {
     paho_link_settle(&paho->link);
@@ -224,7 +227,8 @@ static void paho_end(struct paho *paho, enum connection_end end, const char *why
     (void)uv_timer_stop(&paho->timer);
     paho->base.options.events->on_ended(paho->base.options.self, end, text_builder_cstr(&reason));
 }
-/* A broker of MQTT 3.1.1 only answers a version 5 CONNECT with a code, or by hanging up. */
+/* Switches the version if needed. A broker that supports only MQTT 3.1.1 rejects an MQTT 5 CONNECT with a code or by
+ * closing the socket. */
 static void paho_choose_version(struct paho *paho, const struct paho_event *event)
 {
     bool has_hung_up = event->code < 0 && strcmp(event->text, "socket error") == 0;
@@ -232,14 +236,15 @@ static void paho_choose_version(struct paho *paho, const struct paho_event *even
     paho->is_v5 = paho->mqtt.is_v5 && !paho->is_v5;
 }
 
-/* Of TLS the library says only that it failed. A handshake of our own knows the reason; a broker that wants a certificate gives it behind that. */
+/* Paho gives no reason for a TLS failure, so paho_diagnose_tls repeats the handshake on a tcp_link. The link stays open
+ * briefly, because a broker may report a missing client certificate only after the handshake. */
 static void on_why_known(void *self, const char *reason)
 {
     paho_end(self, CONNECTION_UNREACHABLE, reason);
 }
 static void on_why_timer(uv_timer_t *timer)
 {
-    paho_end(container_of(timer, struct paho, timer), CONNECTION_UNREACHABLE, "not reachable by TLS");
+    paho_end(container_of(timer, struct paho, timer), CONNECTION_UNREACHABLE, "not reachable over TLS");
 }
 static void on_why_open(void *self)
 {
@@ -255,7 +260,7 @@ static void paho_ask_why(struct paho *paho)
     const struct mqtt_options *o = &paho->mqtt;
     struct tls_context *tls;
     if (tls_context_open(&tls, TLS_CLIENT, &(struct tls_files){ .ca = o->ca_file, .cert = o->cert_file, .key = o->key_file }) != 0) {
-        paho_end(paho, CONNECTION_REFUSED, "the files of ca_file, cert_file, key_file cannot be used: the worker's log says which");
+        paho_end(paho, CONNECTION_REFUSED, "cannot load ca_file, cert_file or key_file; see the worker log for details");
         return;
     }
     paho_link_down(paho);
@@ -294,13 +299,13 @@ static void paho_on_lost(struct paho *paho, const struct paho_event *event)
     enum connection_end end = event->code == 0 ? CONNECTION_GONE : CONNECTION_LOST;
     paho_end(paho, event->code == 0x8E ? CONNECTION_TAKEN_OVER : is_cut ? CONNECTION_CUT : end, why);
 }
-/* What was wanted is subscribed: now what is not wanted any more. */
+/* Unsubscribes from the previous filters after the current filters are subscribed. */
 static void paho_give_up_former(struct paho *paho)
 {
     size_t count = paho->former_count;
     paho->former_count = 0;
     if (count > 0 && paho_link_unsubscribe(&paho->link, paho->former, count) == 0) return;
-    if (count > 0) return;               /* the connection is just ending, which PAHO_LOST will say */
+    if (count > 0) return; /* The connection is ending, and PAHO_LOST will follow. */
     paho->base.options.events->on_subscribed(paho->base.options.self, 0, "");
 }
 static void paho_on_subscribed(struct paho *paho, const struct paho_event *event)
@@ -321,7 +326,8 @@ static void paho_on_settled(struct paho *paho, const struct paho_event *event)
     struct outbox_item item;
     outbox_get(&paho->outbox, position, &item);
     acceptance_on_survived(&paho->acceptance);
-    if (paho->outbox.sent == 1) acceptance_on_answer(&paho->acceptance);     /* the best there is: the library has no ping of ours */
+    /* Paho cannot ping on demand, so treat the last outstanding acknowledgement as a PINGRESP. */
+    if (paho->outbox.sent == 1) acceptance_on_answer(&paho->acceptance);
     if (event->kind == PAHO_PUBLISH_FAILED) {
         paho_refused(paho, &item, mqtt_reason_text(event->code));
         acceptance_on_refused(&paho->acceptance, &item, mqtt_reason_text(event->code));
@@ -340,7 +346,8 @@ static void paho_on_event(struct paho *paho, const struct paho_event *event, uin
         return;
     case PAHO_PUBLISHED:
     case PAHO_PUBLISH_FAILED:
-        if (event->kind == PAHO_PUBLISH_FAILED && event->code < 0x80) {              /* not sent: it goes by the next connection */
+        /* The publication was not sent. The next connection retries it. */
+        if (event->kind == PAHO_PUBLISH_FAILED && event->code < 0x80) {
             paho_on_lost(paho, &(struct paho_event){ .kind = PAHO_LOST });
             return;
         }
@@ -360,7 +367,8 @@ static void paho_drain_events(struct paho *paho)
         struct paho_event event;
         memcpy(&event, record.data, sizeof event);
         paho_queue_pop(&paho->link.events);
-        if (event.generation != paho->link.generation) continue;         /* of a handle that is gone: what was under way is sent again */
+        /* Ignore events from a destroyed handle. Its publications in flight are resent. */
+        if (event.generation != paho->link.generation) continue;
         paho_on_event(paho, &event, &published, &failed);
     }
     paho->base.settled = paho->outbox.settled;
@@ -397,7 +405,7 @@ static void paho_drain_messages(struct paho *paho)
     if (count == BATCH_MESSAGES_MAX) paho_wake(paho);
 }
 
-/* ---- closing ------------------------------------------------------------------------------------------------------------- */
+/* ---- Closing ---- */
 static void paho_close_step(struct paho *paho)
 {
     struct bytes record;
@@ -414,7 +422,7 @@ static void paho_close_step(struct paho *paho)
     }
     if (paho->phase == PHASE_FAREWELL && paho->is_farewell_up && !has_messages && outbox_is_empty(&paho->outbox)) paho_finish(paho);
 }
-/* The library has acknowledged them. */
+/* Counts the queued inputs as dropped. Paho has acknowledged them, so they will not be redelivered. */
 static void paho_drop_messages(struct paho *paho)
 {
     struct bytes record;
@@ -470,12 +478,13 @@ static void paho_disconnect(struct connection *connection)
     (void)uv_timer_stop(&paho->timer);
 }
 
-/* ---- the wake-up --------------------------------------------------------------------------------------------------------- */
+/* ---- Wake-up and class operations ---- */
 static void on_wake(struct thread_task *task)
 {
     struct paho *paho = container_of(task, struct paho, wake);
-    bool is_last = paho->phase == PHASE_CLOSED;          /* before the events, which may finish the connection and so post the last one */
-    atomic_store(&paho->is_awake, is_last);              /* nobody posts another one for what is being freed */
+    /* Check before handling events, which may close the connection and post the final wake-up. */
+    bool is_last = paho->phase == PHASE_CLOSED;
+    atomic_store(&paho->is_awake, is_last); /* Prevent further wake-ups while the connection is being freed. */
     paho->has_sent = false;
     paho_drain_events(paho);
     if (is_last) uv_close((uv_handle_t *)&paho->timer, on_timer_closed);
@@ -520,13 +529,14 @@ static void paho_subscribe(struct connection *connection, const struct connectio
     }
     uint32_t subscription = paho->has_subscription_ids ? paho->subscription : 0;
     if (paho_link_subscribe(&paho->link, filters->items, filters->count, subscription) == 0) return;
-    /* Refused before it was sent: a filter that is not UTF-8, or the connection is just ending, which PAHO_LOST will say. */
+    /* Paho rejected the request locally. Either a filter is not UTF-8, or the connection is ending and PAHO_LOST will
+     * follow. */
     paho_on_subscribed(paho, &(struct paho_event){ .kind = PAHO_SUBSCRIBED, .code = 0x8F });
 }
 static void paho_ack(struct connection *connection, uint64_t ack)
 {
     (void)connection;
-    (void)ack;                           /* the library has done it already */
+    (void)ack; /* Paho has already acknowledged the input. */
 }
 static void paho_resume(struct connection *connection)
 {

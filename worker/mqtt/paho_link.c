@@ -1,11 +1,14 @@
-/* Handles and callbacks of paho. What the library is known to do shapes this file:
- * - it frees its threads with the last handle and waits for them, so one idle handle is kept for the process; connected to a thread
- *   of ours, it also wakes the receive thread (see below);
- * - destroying a handle walks a list that a send on another thread may change, so our calls into it exclude each other;
- * - a message of QoS 2 is handed over when it comes with MQTT 5, but with 3.1.1 only after it was acknowledged: a connection that ends
- *   between the two would lose it, so there inputs come at QoS 1;
- * - it tells nobody its sockets but in its trace, and leaves Nagle's algorithm on, so we read the trace while a connection is being made;
- * - reused handles keep half of their state over a reconnect, so every attempt gets a new one and we own what is to be sent again. */
+/* Paho handles and callbacks. This file works around the following behavior of the library:
+ * - Destroying the last handle blocks until Paho's threads exit. The process therefore keeps one idle handle, which
+ *   also serves to wake the receive thread.
+ * - Destroying a handle traverses a list that a concurrent send may modify. A mutex therefore serializes calls into
+ *   Paho.
+ * - With MQTT 3.1.1, Paho delivers a QoS 2 message only after acknowledging it, so a disconnect could lose the message.
+ *   Subscriptions use at most QoS 1 with that version.
+ * - Paho leaves Nagle's algorithm enabled and exposes its sockets only in trace output. The trace is parsed while
+ *   connecting in order to set TCP_NODELAY.
+ * - A reused handle keeps part of its state across a reconnect. Each attempt therefore uses a new handle, and the
+ *   outbox handles resending. */
 #include "worker/mqtt/paho_link.h"
 
 #include <MQTTAsync.h>
@@ -26,23 +29,24 @@
 
 #define CONNECT_TIMEOUT_S 5
 #define SLOT_NONE UINT32_MAX
-#define WAITING_BYTES_MAX (64u << 20)    /* received and not processed; paho acknowledges by itself, so it cannot be slowed down */
+/* Limit on queued inputs. Backpressure is impossible, because Paho acknowledges automatically. */
+#define WAITING_BYTES_MAX (64u << 20)
 #define BUSY_PAUSE_MS 2
-#define IDLE_PAUSE_MS 700                /* below the second after which paho takes a nap */
+#define IDLE_PAUSE_MS 700 /* Must be below the 1 s idle time after which Paho's receive thread sleeps. */
 #define ACCEPT_TIMEOUT_MS 10000
 
-static pthread_mutex_t calls_lock = PTHREAD_MUTEX_INITIALIZER;    /* never taken in a callback */
+static pthread_mutex_t calls_lock = PTHREAD_MUTEX_INITIALIZER; /* Never acquired in a callback. */
 static MQTTAsync idle_handle;
 
-/* ---- the waking thread --------------------------------------------------------------------------------------------------- */
-/* Keeps paho's receive thread awake. It waits up to a second on the sockets it knew when the wait began and sleeps another 100 ms
- * after an idle one, so a new connection would take that long. One connection to a thread of ours, which sends a byte pair when
- * something is to be noticed, ends each wait at once. */
-static pthread_mutex_t waker_lock = PTHREAD_MUTEX_INITIALIZER;       /* of waker_attempts; held for an instant */
+/* ---- Waker thread ---- */
+/* The waker keeps Paho's receive thread responsive. That thread polls a fixed set of sockets for up to 1 s and sleeps
+ * for another 100 ms when idle, which would delay new connections. The waker interrupts the poll by sending two bytes
+ * on a loopback connection. */
+static pthread_mutex_t waker_lock = PTHREAD_MUTEX_INITIALIZER; /* Protects waker_attempts. */
 static pthread_cond_t waker_changed = PTHREAD_COND_INITIALIZER;
 static unsigned waker_attempts;
 
-/* Between begin and end the receive thread is woken every other millisecond, and the library traces packets (see on_trace). Any thread. */
+/* Until waker_end, wakes the receive thread every 2 ms and enables packet tracing for on_trace. Thread-safe. */
 static void waker_begin(void)
 {
     (void)pthread_mutex_lock(&waker_lock);
@@ -76,7 +80,7 @@ static int waker_accept(int listener)
     (void)close(listener);
     return fd;
 }
-/* The smallest broker there is: it takes one connection, says CONNACK, and from then on PINGRESP. */
+/* A minimal broker that accepts one connection, sends CONNACK and then sends PINGRESP periodically. */
 static void *waker_main(void *arg)
 {
     static const uint8_t connack[] = { 0x20, 2, 0, 0 }, pingresp[] = { 0xD0, 0 };
@@ -107,7 +111,8 @@ static int listen_on_loopback(uint16_t *port)
     *port = ntohs(address.sin_port);
     return fd;
 }
-/* The loopback port to which an idle MQTT client must be connected; 0 if there is no waker, which only costs time. */
+/* Starts the waker and returns the loopback port for the idle handle. Returns 0 on failure, which only makes connecting
+ * slower. */
 static uint16_t waker_start(void)
 {
     pthread_t thread;
@@ -128,7 +133,7 @@ static uint16_t waker_start(void)
     return 0;
 }
 
-/* ---- callbacks: paho's threads ------------------------------------------------------------------------------------------- */
+/* ---- Callbacks on Paho's threads ---- */
 static void push_event(struct paho_link *link, const struct paho_event *event)
 {
     struct paho_event stamped = *event;
@@ -137,7 +142,7 @@ static void push_event(struct paho_link *link, const struct paho_event *event)
     paho_queue_push_end(&link->events);
     link->wake(link);
 }
-/* The lowest, as mqtt_publish_read. */
+/* Returns the lowest subscription identifier, as mqtt_publish_read does. */
 static uint32_t subscription_of(MQTTProperties *properties)
 {
     uint32_t lowest = 0;
@@ -170,11 +175,11 @@ static int on_message(void *context, char *topic, int topic_length, MQTTAsync_me
     MQTTAsync_freeMessage(&message);
     MQTTAsync_free(topic);
     link->wake(link);
-    return 1;                            /* 0 would not stop the acknowledgement, only delay the message */
+    return 1; /* Returning 0 would delay the message without preventing its acknowledgement. */
 }
 static void on_lost(void *context, char *cause)
 {
-    (void)cause;                         /* always NULL in this version */
+    (void)cause; /* Always NULL in this Paho version. */
     push_event(context, &(struct paho_event){ .kind = PAHO_LOST });
 }
 static void on_disconnect_packet(void *context, MQTTProperties *properties, enum MQTTReasonCodes reason)
@@ -184,7 +189,8 @@ static void on_disconnect_packet(void *context, MQTTProperties *properties, enum
 }
 static _Thread_local int connack_socket = -1;
 
-/* "DATE TIME SOCKET CLIENT <- CONNACK rc: 0" is the last packet that a thread tells of before on_connected. Long lines are cut. */
+/* Extracts the socket from a trace line. The last line on a thread before on_connected is "DATE TIME SOCKET CLIENT <-
+ * CONNACK rc: 0". Paho truncates long lines, so only the start is parsed. */
 static void on_trace(enum MQTTASYNC_TRACE_LEVELS level, char *line)
 {
     int socket;
@@ -321,11 +327,11 @@ static int on_idle_message(void *context, char *topic, int topic_length, MQTTAsy
 }
 static void on_idle_lost(void *context, char *cause)
 {
-    (void)context;                       /* connections then take a second longer, nothing else */
+    (void)context; /* Losing the idle connection only delays new connections by about 1 s. */
     (void)cause;
 }
 
-/* ---- the data thread ----------------------------------------------------------------------------------------------------- */
+/* ---- Functions for the data thread ---- */
 void paho_link_init(struct paho_link *link, struct connection_stats *stats, uint32_t window, void (*wake)(struct paho_link *link))
 {
     *link = (struct paho_link){ .socket = -1, .slots_count = window, .slot_free = SLOT_NONE, .stats = stats, .wake = wake };
@@ -367,7 +373,8 @@ static int handle_create(struct paho_link *link, const struct paho_connect *conn
 {
     MQTTAsync_createOptions options = MQTTAsync_createOptions_initializer;
     options.MQTTVersion = connect->is_v5 ? MQTTVERSION_5 : MQTTVERSION_3_1_1;
-    options.maxBufferedMessages = (int)link->slots_count * 2 + 16;       /* our window is smaller: never reached */
+    /* Never reached, because the send window is smaller. */
+    options.maxBufferedMessages = (int)link->slots_count * 2 + 16;
     options.restoreMessages = 0;
     idle_handle_open();
     OWNED(text_builder) uri = { 0 };
@@ -400,7 +407,8 @@ static int handle_connect(struct paho_link *link, const struct paho_connect *con
     expiry.value.integer4 = connect->is_clean ? 0 : connect->mqtt->session_expiry_s;
     options.keepAliveInterval = (int)connect->mqtt->keepalive_s;
     options.connectTimeout = CONNECT_TIMEOUT_S;
-    options.maxInflight = 65535;         /* smaller values make the send thread sleep a second; the window is ours */
+    /* Smaller values make Paho's send thread sleep for 1 s. paho.c enforces the window. */
+    options.maxInflight = 65535;
     options.automaticReconnect = 0;
     options.username = connect->mqtt->username;
     options.password = connect->mqtt->password;
@@ -437,7 +445,7 @@ void paho_link_connect(struct paho_link *link, const struct paho_connect *connec
     (void)pthread_mutex_unlock(&calls_lock);
     if (rc == MQTTASYNC_SUCCESS) return;
     const char *text = MQTTAsync_strerror(rc);
-    paho_link_destroy(link);             /* before the only push that does not come from a callback */
+    paho_link_destroy(link); /* Stop the callbacks first, because the event queue allows only one producer. */
     connect_failed(link, rc, text);
 }
 void paho_link_settle(struct paho_link *link)
@@ -458,14 +466,15 @@ void paho_link_destroy(struct paho_link *link)
 }
 void paho_link_acknowledge(const struct paho_link *link)
 {
-    socket_switch_on(link->socket, TCP_QUICKACK);        /* the library may have closed it just now: no socket takes harm from this */
+    /* Harmless even if Paho has closed the socket and the descriptor was reused. */
+    socket_switch_on(link->socket, TCP_QUICKACK);
 }
 int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count, uint32_t subscription)
 {
     char **topics = mem_zalloc_array(count, sizeof *topics);
     int *qos = mem_zalloc_array(count, sizeof *qos);
     MQTTSubscribe_options *each = mem_zalloc_array(count, sizeof *each), retained_once = MQTTSubscribe_options_initializer;
-    retained_once.retainHandling = 1;    /* as mqtt_subscribe_write */
+    retained_once.retainHandling = 1; /* Request retained messages only for new subscriptions. */
     for (size_t i = 0; i < count; i++) {
         topics[i] = filters[i].filter;
         qos[i] = filters[i].qos == 2 && !link->is_v5 ? 1 : filters[i].qos;
@@ -473,8 +482,8 @@ int paho_link_subscribe(struct paho_link *link, const struct connection_filter *
     }
     MQTTAsync_responseOptions options = MQTTAsync_responseOptions_initializer;
     options.context = link;
-    options.subscribeOptions = retained_once;            /* the library looks here for one filter, */
-    options.subscribeOptionsList = each;                 /* and here for several */
+    options.subscribeOptions = retained_once; /* Used by Paho for a single filter. */
+    options.subscribeOptionsList = each; /* Used by Paho for multiple filters. */
     options.subscribeOptionsCount = (int)count;
     if (link->is_v5) {
         options.onSuccess5 = on_subscribed5;
@@ -513,7 +522,7 @@ int paho_link_unsubscribe(struct paho_link *link, char *const *filters, size_t c
     return rc;
 }
 
-/* ---- sending ------------------------------------------------------------------------------------------------------------- */
+/* ---- Sending ---- */
 void paho_link_slots_reset(struct paho_link *link)
 {
     if (link->slots == NULL) link->slots = mem_zalloc_array(link->slots_count, sizeof *link->slots);

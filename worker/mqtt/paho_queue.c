@@ -1,17 +1,18 @@
-/* The chunk chain. A chunk is written by the producer up to `written` (release) and read by the consumer (acquire); `next` is set
- * only after the last record of the chunk, so a consumer that sees it and then finds nothing unread may drop the chunk. */
+/* The queue's linked list of chunks. The producer stores `written` with release ordering, and the consumer loads it
+ * with acquire ordering. `next` is set only after a chunk's last record. The consumer may therefore free a chunk if it
+ * sees `next` and then finds no unread record. */
 #include "worker/mqtt/paho_queue.h"
 
 #include "common/base/mem.h"
 
-#define CHUNK_BYTES_MIN 1024u            /* an idle pipeline stays small */
-#define CHUNK_BYTES_MAX 16384u           /* about a hundred messages an allocation */
+#define CHUNK_BYTES_MIN 1024u /* Keeps the memory use of an idle pipeline low. */
+#define CHUNK_BYTES_MAX 16384u /* About 100 messages per allocation. */
 
 struct paho_queue_chunk {
     _Atomic(struct paho_queue_chunk *) next;
     _Atomic size_t written;
-    size_t filling;                      /* producer: end of the record between begin and end */
-    size_t read;                         /* consumer */
+    size_t filling; /* End offset of the record being pushed. Producer only. */
+    size_t read; /* Consumer only. */
     size_t capacity;
     _Alignas(8) uint8_t data[];
 };
@@ -78,7 +79,8 @@ bool paho_queue_peek(struct paho_queue *queue, struct bytes *record)
     while (chunk->read == atomic_load_explicit(&chunk->written, memory_order_acquire)) {
         struct paho_queue_chunk *next = atomic_load_explicit(&chunk->next, memory_order_acquire);
         if (next == NULL) return false;
-        if (chunk->read != atomic_load_explicit(&chunk->written, memory_order_acquire)) break;   /* written before next was set */
+        /* The producer added a record before it set `next`. */
+        if (chunk->read != atomic_load_explicit(&chunk->written, memory_order_acquire)) break;
         free(chunk);
         queue->head = chunk = next;
     }

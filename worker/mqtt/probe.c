@@ -1,3 +1,4 @@
+/* Checks that a broker is reachable by connecting with a separate client id. */
 #include "worker/mqtt/probe.h"
 
 #include <stdio.h>
@@ -9,16 +10,16 @@
 
 struct mqtt_probe {
     struct mqtt_options mqtt;
-    struct tls_context *tls;             /* NULL: plain TCP */
-    struct tcp_link *link;               /* NULL: there is none */
+    struct tls_context *tls; /* NULL for plain TCP. */
+    struct tcp_link *link; /* May be NULL. */
     struct bytes_buffer rx;
     char client_id[320];
     bool is_http;
-    bool is_v5;                          /* of this attempt */
-    bool has_asked;                      /* CONNECT is written */
-    const char *trouble;                 /* for which there is no connection; NULL: none */
+    bool is_v5; /* The current attempt uses MQTT 5. */
+    bool has_asked;
+    const char *trouble; /* The setup error that prevented connecting, or NULL. */
     uv_timer_t timer;
-    mqtt_probe_fn answered;              /* NULL: it was called */
+    mqtt_probe_fn answered; /* NULL once called. */
     void *self;
 };
 
@@ -32,19 +33,20 @@ static void probe_answer(struct mqtt_probe *probe, const char *why_not)
     else if (why_not != NULL) mqtt_append_broker(&why, &probe->mqtt);
     text_append_cstr(&why, why_not == NULL ? "" : why_not);
     answered(probe->self, why_not == NULL ? NULL : text_builder_cstr(&why));
-    text_builder_free(&why);             /* the probe may be gone */
+    text_builder_free(&why); /* The callback may have dropped the probe. */
 }
 static void on_timer(uv_timer_t *timer)
 {
     struct mqtt_probe *probe = container_of(timer, struct mqtt_probe, timer);
-    probe_answer(probe, probe->trouble != NULL ? probe->trouble : "no answer");
+    probe_answer(probe, probe->trouble != NULL ? probe->trouble : "no response");
 }
 
-/* ---- asking -------------------------------------------------------------------------------------------------------------- */
+/* ---- Handshake ---- */
 static void on_open(void *self)
 {
     struct mqtt_probe *probe = self;
-    if (probe->is_http || probe->mqtt.websocket_path != NULL) {       /* its HTTP is not spoken here: that somebody listens has to do */
+    /* The probe does not implement HTTP or WebSocket, so an accepted connection counts as success. */
+    if (probe->is_http || probe->mqtt.websocket_path != NULL) {
         probe_answer(probe, NULL);
         return;
     }
@@ -54,7 +56,7 @@ static void on_open(void *self)
     probe->has_asked = true;
     tcp_link_flush(probe->link);
 }
-/* A broker that says no is one. That it is busy, or ends, means: not now. */
+/* A refusal also proves that the broker is reachable, unless the broker is busy or shutting down. */
 static void probe_on_connack(struct mqtt_probe *probe, struct bytes body)
 {
     struct mqtt_connack connack;
@@ -88,7 +90,7 @@ static void on_drained(void *self)
 }
 static void probe_connect(struct mqtt_probe *probe);
 
-/* A broker of MQTT 3.1.1 may just hang up on a version 5 CONNECT. */
+/* An MQTT 3.1.1 broker may close the socket in response to an MQTT 5 CONNECT. Retry with 3.1.1 in that case. */
 static void on_end(void *self, const char *reason)
 {
     struct mqtt_probe *probe = self;
@@ -109,7 +111,7 @@ static void probe_connect(struct mqtt_probe *probe)
     probe->link = tcp_link_open(probe->timer.loop, &target, &events, probe);
 }
 
-/* ---- opening and dropping ------------------------------------------------------------------------------------------------ */
+/* ---- Lifecycle ---- */
 struct mqtt_probe *mqtt_probe_open(uv_loop_t *loop, const struct mqtt_probe_target *target, mqtt_probe_fn answered, void *self)
 {
     struct mqtt_probe *probe = mem_zalloc(sizeof *probe);
@@ -118,7 +120,7 @@ struct mqtt_probe *mqtt_probe_open(uv_loop_t *loop, const struct mqtt_probe_targ
     (void)snprintf(probe->client_id, sizeof probe->client_id, "%s-probe", target->client_id);
     (void)uv_timer_init(loop, &probe->timer);
     bool has_trouble = o->is_tls && tls_context_open(&probe->tls, TLS_CLIENT, &(struct tls_files){ o->ca_file, o->cert_file, o->key_file }) != 0;
-    if (has_trouble) probe->trouble = "the files for TLS cannot be used";
+    if (has_trouble) probe->trouble = "cannot load the TLS certificate or key files";
     else probe_connect(probe);
     (void)uv_timer_start(&probe->timer, on_timer, has_trouble ? 0 : target->patience_ms, 0);
     return probe;

@@ -1,6 +1,9 @@
-/* Is there a broker? That a TCP connection comes about does not say so: a proxy, a port forward or a hung process take one, too. So a client
- * that nobody else is connects with a clean start, and leaves when it is answered: the session of the pipeline stays whose it is. Whether the broker
- * admits the pipeline itself, which may depend on its client id, only the pipeline finds out. */
+/* Checks whether a broker is reachable. A TCP handshake is not sufficient, because a proxy, a port forward or a hung
+ * process also accepts connections. The probe sends CONNECT with a clean start and a separate client id, so the
+ * pipeline's session is not taken over. It does not show whether the broker would authorize the pipeline's own client
+ * id.
+ *
+ * A probe may be used only on the thread of its loop. */
 #pragma once
 
 #include <stdint.h>
@@ -10,12 +13,14 @@
 
 struct mqtt_probe;
 struct mqtt_probe_target {
-    struct mqtt_options broker;          /* taken; what it borrows is borrowed until mqtt_probe_drop */
-    bool is_http;                        /* no broker, but a server at `broker`: that somebody listens has to do */
-    const char *client_id;               /* of the pipeline: that of the probe begins with it */
+    /* The probe takes ownership. Borrowed strings must stay valid until mqtt_probe_drop. */
+    struct mqtt_options broker;
+    bool is_http; /* The target is an HTTP server. Only test that it accepts connections. */
+    const char *client_id; /* The pipeline's client id, to which the probe appends "-probe". */
     uint32_t patience_ms;
 };
-/* Why there is none; NULL: there is one. Once, not inside mqtt_probe_open; mqtt_probe_drop must follow. */
+/* Receives the failure reason, or NULL if the broker is reachable. Called once, never inside mqtt_probe_open. The owner
+ * must then call mqtt_probe_drop. */
 typedef void (*mqtt_probe_fn)(void *self, const char *why_not);
 struct mqtt_probe *mqtt_probe_open(uv_loop_t *loop, const struct mqtt_probe_target *target, mqtt_probe_fn answered, void *self);
-void mqtt_probe_drop(struct mqtt_probe *probe);                          /* NULL is ignored */
+void mqtt_probe_drop(struct mqtt_probe *probe); /* Cancels and frees the probe. Accepts NULL. */
