@@ -1,3 +1,4 @@
+/* Implements the coordinator API client: retries across servers, error reporting and --wait polling. */
 #include "cli/client.h"
 
 #include <unistd.h>
@@ -10,28 +11,28 @@
 
 #define API_PREFIX "/api/v1/cluster"
 #define HEADERS_MAX 3
-#define SECONDS_MAX 86400                    /* of --timeout and --wait */
-#define ELECTION_MS 2000u                    /* most take less: so long a read waits for a leader */
+#define SECONDS_MAX 86400 /* Upper limit for --timeout and --wait. */
+#define ELECTION_MS 2000u /* How long a read waits for a leader. Most elections finish sooner. */
 #define POLL_MS 100u
 
-struct pending {                             /* one request on its way */
+struct pending { /* State of a request in flight. */
     bool is_done;
     int error;
-    const char *refusal;                     /* static, or NULL */
+    const char *refusal; /* Static string that describes the error, or NULL. */
     struct client_answer answer;
 };
 
-/* What is wrong with the flags, or NULL. */
+/* Returns an error message if the flags are invalid, or NULL. */
 static const char *options_problem(const struct client_options *options)
 {
     struct url url;
-    if (strcmp(options->output, "table") != 0 && strcmp(options->output, "json") != 0) return "--output takes table or json";
-    if (!(options->timeout > 0 && options->timeout <= SECONDS_MAX)) return "--timeout must be above 0, and at most 86400";
+    if (strcmp(options->output, "table") != 0 && strcmp(options->output, "json") != 0) return "--output must be table or json";
+    if (!(options->timeout > 0 && options->timeout <= SECONDS_MAX)) return "--timeout must be greater than 0 and at most 86400";
     if (!(options->wait >= 0 && options->wait <= SECONDS_MAX)) return "--wait must be from 0 to 86400";
-    if (options->tls_client_key != NULL && options->tls_client_cert == NULL) return "--tls-client-key needs --tls-client-cert";
-    if (options->servers.count == 0) return "--server names no coordinator";
+    if (options->tls_client_key != NULL && options->tls_client_cert == NULL) return "--tls-client-key requires --tls-client-cert";
+    if (options->servers.count == 0) return "--server requires at least one coordinator URL";
     for (size_t i = 0; i < options->servers.count; i++)
-        if (url_parse(&url, options->servers.items[i], URL_HTTP, NULL) != 0) return "--server takes URLs such as http://c1:9100";
+        if (url_parse(&url, options->servers.items[i], URL_HTTP, NULL) != 0) return "--server must be a list of URLs, such as http://c1:9100";
     return NULL;
 }
 
@@ -46,9 +47,10 @@ int client_open(struct client *client, const struct client_options *options)
     rng_init(&client->rng, rng_seed_from_system());
     int rc = net_loop_open(&client->loop, &(struct net_loop_options){
         .tls_ca_file = options->tls_ca_cert, .tls_cert_file = options->tls_client_cert, .tls_key_file = options->tls_client_key });
-    if (rc == ERR_INVALID) fprintf(stderr, "perun: the files of --tls-ca-cert, --tls-client-cert and --tls-client-key cannot be used\n");
+    if (rc == ERR_INVALID) fprintf(stderr, "perun: cannot load the TLS files; check --tls-ca-cert, --tls-client-cert and --tls-client-key\n");
     else if (rc != 0) fprintf(stderr, "perun: cannot open the event loop: %s\n", err_text(rc));
-    log_configure(&(struct log_options){ .level = LOG_ERROR, .node = "-", .fd = STDERR_FILENO });       /* a command says itself what is wrong */
+    /* Suppress log warnings, because commands print their own error messages. */
+    log_configure(&(struct log_options){ .level = LOG_ERROR, .node = "-", .fd = STDERR_FILENO });
     return rc == 0 ? EXIT_DONE : EXIT_FAILED;
 }
 
@@ -56,8 +58,8 @@ int client_close(struct client *client, int exit_code)
 {
     bool is_stale = exit_code == EXIT_DONE && client->stale_since[0] != '\0';
     if (is_stale)
-        fprintf(client->errors, "perun: no leader since %s: this is what was known then, workers may be lost since; "
-                                "more than half of the coordinators must run: 'perun get members'\n", client->stale_since);
+        fprintf(client->errors, "perun: no leader since %s, so this data may be out of date. "
+                                "A majority of the coordinators must be running; check with 'perun get members'\n", client->stale_since);
     net_loop_stop(client->loop);
     net_loop_run(client->loop);
     net_loop_close(client->loop);
@@ -93,7 +95,7 @@ struct http_client_request *client_start(struct client *client, size_t server, c
     return http_client_start(client->loop, &call);
 }
 
-/* One request to one server; 0 when an answer came. */
+/* Sends one request to one server. Returns 0 if the server responded. */
 static int call_server(struct client *client, size_t server, enum http_method method, const char *path, const char *body, const char *key,
                        struct client_answer *out)
 {
@@ -103,11 +105,11 @@ static int call_server(struct client *client, size_t server, enum http_method me
                               .timeout_ms = timeout_ms, .answer_bytes_max = LIMIT_BACKUP_BYTES_MAX, .on_done = on_done, .arg = &pending };
     client_start(client, server, path, key, call);
     int rc = net_loop_run_until(client->loop, &pending.is_done, timeout_ms + 5000ull);
-    INVARIANT(rc == 0);                      /* the call has its own, shorter deadline */
+    INVARIANT(rc == 0); /* The request has its own, shorter timeout. */
     if (pending.error != 0) {
         if (pending.refusal != NULL)
             fprintf(client->errors, "perun: %s: %s%s\n", client->options->servers.items[server], pending.refusal,
-                    pending.error == ERR_INVALID ? "" : "; see --tls-ca-cert, --tls-client-cert");
+                    pending.error == ERR_INVALID ? "" : "; check --tls-ca-cert and --tls-client-cert");
         free(pending.answer.body);
         return pending.error;
     }
@@ -120,7 +122,7 @@ static const char *stale_since(const struct client_answer *answer)
     return json_text_or(answer->json, "stale_since", NULL);
 }
 
-/* Another one may know a leader. */
+/* Returns true if the server is unavailable or has no leader, in which case another server may succeed. */
 static bool goes_to_next_server(const struct client_answer *answer)
 {
     return answer->status == 421 || answer->status == 503 || stale_since(answer) != NULL;
@@ -129,15 +131,15 @@ static bool goes_to_next_server(const struct client_answer *answer)
 static void print_unanswered(const struct client *client, enum http_method method, int error)
 {
     bool is_plain = false;
-    if (error == ERR_TIMEOUT) fprintf(client->errors, "perun: no answer within %g s: tried", client->options->timeout);
+    if (error == ERR_TIMEOUT) fprintf(client->errors, "perun: no response within %g s: tried", client->options->timeout);
     else fprintf(client->errors, "perun: no coordinator reachable (%s): tried", err_text(error));
     for (size_t i = 0; i < client->options->servers.count; i++) {
         fprintf(client->errors, " %s", client->options->servers.items[i]);
         is_plain |= strncmp(client->options->servers.items[i], "http:", 5) == 0;
     }
-    if (error == ERR_TIMEOUT && method != HTTP_GET) fprintf(client->errors, "; what was asked for may be done all the same");
-    else if (error == ERR_CLOSED && is_plain) fprintf(client->errors, "; one that speaks TLS is https://");
-    else fprintf(client->errors, "; --server or PERUN_SERVER names them");
+    if (error == ERR_TIMEOUT && method != HTTP_GET) fprintf(client->errors, "; the request may still take effect");
+    else if (error == ERR_CLOSED && is_plain) fprintf(client->errors, "; if the coordinator uses TLS, use an https:// URL");
+    else fprintf(client->errors, "; set the coordinator URLs with --server or PERUN_SERVER");
     fputc('\n', client->errors);
 }
 
@@ -159,7 +161,8 @@ static int ask_servers(struct client *client, enum http_method method, const cha
         struct json_error why;
         answer.json = NULL;
         if (json_parse_bounded(&answer.json, text_of(answer.body), LIMIT_JSON_NODES_BATCH_MAX, &why) != 0) answer.json = NULL;
-        if (has_answer && stale_since(out) != NULL && answer.status >= 400) {       /* an old answer is better than none */
+        /* Prefer a stale response to an error. */
+        if (has_answer && stale_since(out) != NULL && answer.status >= 400) {
             client_answer_free(&answer);
             continue;
         }
@@ -174,7 +177,8 @@ static int ask_servers(struct client *client, enum http_method method, const cha
     return last_error == ERR_TIMEOUT ? EXIT_WAITED_IN_VAIN : EXIT_NO_COORDINATOR;
 }
 
-/* True: the answer is stale, and a leader may still be elected. */
+/* Records whether the response is stale. Returns true if the caller should retry because an election may be in
+ * progress. */
 static bool waits_for_leader(struct client *client, const struct client_answer *answer)
 {
     const char *since = stale_since(answer);
@@ -196,29 +200,29 @@ int client_call(struct client *client, enum http_method method, const char *path
     return exit_code;
 }
 
-/* What a user can do about it, where the coordinator's sentence does not say so itself. */
+/* Returns a suggested fix for an API error code, or NULL if the coordinator's message is sufficient. */
 static const char *remedy_of(const char *code)
 {
     static const char *const remedies[][2] = {
-        { "invalid_api_key", "--api-key or PERUN_API_KEY gives the key" },
+        { "invalid_api_key", "set the key with --api-key or PERUN_API_KEY" },
         { "forbidden", "use a key with a higher role" },
-        { "not_leader", "nothing was done; a majority of the coordinators must be up: 'perun get members'" },
-        { "outcome_unknown", "look at the object, or repeat the command: what is done already stays as it is" },
-        { "no_workers_available", "'perun get workers' shows who is ready and has room" },
-        { "group_exists", "'perun apply' updates it" },
-        { "connector_exists", "'perun apply' updates it" },
-        { "group_not_found", "'perun get groups' lists them" },
-        { "pipeline_not_found", "'perun get pipelines' lists them, replicas as NAME#0" },
-        { "connector_not_found", "'perun get connectors' lists them" },
-        { "worker_not_found", "'perun get workers' lists them" },
-        { "migration_not_found", "'perun get migrations' lists them" },
-        { "member_not_found", "'perun get members' lists them" },
-        { "routing_failed", "'perun get pipelines' says why" },
-        { "version_not_found", "'perun history GROUP' lists them" },
-        { "worker_full", "choose another one, or raise its --max-pipelines" },
-        { "worker_draining", "choose another one, or 'perun drain WORKER --undo'" },
-        { "worker_not_ready", "'perun get workers' shows who is ready" },
-        { "move_in_progress", "'perun get migrations' shows it" },
+        { "not_leader", "nothing was changed; run 'perun get members' to check that a majority of the coordinators is up" },
+        { "outcome_unknown", "check whether the change was applied, or run the command again, which is safe" },
+        { "no_workers_available", "run 'perun get workers' to check worker status and capacity" },
+        { "group_exists", "use 'perun apply' to update it" },
+        { "connector_exists", "use 'perun apply' to update it" },
+        { "group_not_found", "list the groups with 'perun get groups'" },
+        { "pipeline_not_found", "list the pipelines with 'perun get pipelines' (replicas are named like NAME#0)" },
+        { "connector_not_found", "list the connectors with 'perun get connectors'" },
+        { "worker_not_found", "list the workers with 'perun get workers'" },
+        { "migration_not_found", "list the migrations with 'perun get migrations'" },
+        { "member_not_found", "list the coordinators with 'perun get members'" },
+        { "routing_failed", "check the pipeline status with 'perun get pipelines'" },
+        { "version_not_found", "list the versions with 'perun history GROUP'" },
+        { "worker_full", "choose another worker, or raise --max-pipelines on this worker" },
+        { "worker_draining", "choose another worker, or run 'perun drain WORKER --undo'" },
+        { "worker_not_ready", "find a ready worker with 'perun get workers'" },
+        { "move_in_progress", "check its progress with 'perun get migrations'" },
         { "connector_in_use", "change or delete these groups first" },
     };
     for (size_t i = 0; i < ARRAY_COUNT(remedies); i++)
@@ -238,7 +242,7 @@ void client_print_error(const struct client *client, const struct client_answer 
     const char *text = json_text_or(answer->json, "error", NULL), *code = json_text_or(answer->json, "code", "?"), *remedy = remedy_of(code);
     fprintf(client->errors, "perun: %s%s", place == NULL ? "" : place, place == NULL ? "" : ": ");
     if (text == NULL) {
-        fprintf(client->errors, "the server answered %u, and not as a coordinator does; --server or PERUN_SERVER names the coordinators\n", answer->status);
+        fprintf(client->errors, "the server returned HTTP %u and does not appear to be a coordinator; check --server or PERUN_SERVER\n", answer->status);
         return;
     }
     fprintf(client->errors, "%s", text);
@@ -285,7 +289,8 @@ bool client_may_wait(const struct client *client)
     return clock_monotonic_ms() < client->wait_until_ms;
 }
 
-/* Reads `name` of `collection` into *answer, again and again while it is under way and --wait lasts. */
+/* Polls the object `name` in `collection` until is_in_progress returns false or --wait expires. Stores the last result
+ * in *response. */
 static int wait_for(struct client *client, const char *collection, const char *name, bool (*is_under_way)(const struct json *), struct client_answer *answer)
 {
     OWNED(text_builder) path = { 0 };
@@ -394,7 +399,7 @@ void client_append_pipeline(struct text_builder *path, const char *group, const 
     client_append_segment(path, pipeline);
 }
 
-/* Flags of every client command; they stand behind its own. */
+/* Flags shared by all client commands. They are listed after the command's own flags. */
 static const struct option common_rows[] = {
 #define X(field, names, kind, fallback, help) OPTION_ROW(struct client_options, field, names, kind, fallback, help)
 #include "cli/client_options.def"
@@ -416,13 +421,13 @@ int client_run(const struct client_command *command, void *options, int argc, ch
         for (size_t i = 0; i < rest.positional_count; i++) {
             arguments[given++] = rest.positional[i];
             if (i > 0 || slash == NULL) continue;
-            *slash = '\0';                                   /* "ovens/hot", as it is shown everywhere, is a group and its pipeline */
+            *slash = '\0'; /* Accept "GROUP/PIPELINE", the form used in output, in place of two arguments. */
             arguments[given++] = slash + 1;
         }
         bool is_complete = given <= command->arguments_count && given + command->optional_count >= command->arguments_count;
         if (!is_complete) exit_code = command_usage(command->name, "%s", command->usage);
         else if (command->is_text && strcmp(((struct client_options *)options)->output, "json") == 0)
-            exit_code = command_usage(command->name, "it prints text: -o json is not taken");
+            exit_code = command_usage(command->name, "this command does not support -o json");
         else if ((exit_code = client_open(&client, options)) == EXIT_DONE)
             exit_code = client_close(&client, command->work(&client, arguments));
         free(arguments);

@@ -1,4 +1,8 @@
-/* A client of the coordinators' API for the commands: one request at a time, the next server on failure. */
+/* Synchronous client for the coordinator REST API. It sends one request at a time and tries the next server on failure.
+ * Use it from the main thread only.
+ *
+ * Paths are relative to /api/v1/cluster. Functions that return int return an enum exit_code, and print an error message
+ * when they fail. */
 #pragma once
 
 #include <stdio.h>
@@ -21,73 +25,85 @@ struct client_options {
 };
 
 struct client {
-    const struct client_options *options;    /* borrowed */
+    const struct client_options *options; /* Borrowed. */
     struct net_loop *loop;
-    size_t server_at;                        /* where the next request goes first */
+    size_t server_at; /* Index of the server that the next request tries first. */
     struct rng rng;
-    char stale_since[32];                    /* of the last answer: no leader has confirmed it since this time; "": it is of now */
-    uint64_t stale_at_ms;                    /* when the first such answer came; 0: the last one is of now */
-    uint64_t wait_until_ms;                  /* the end of --wait; 0: the last write has waited all of it */
-    const char *passphrase;                  /* for the secrets in a backup; borrowed; NULL: none */
-    FILE *errors;                            /* where reasons are printed: standard error, unless a command shows them itself */
+    /* Time since which the responding coordinator has had no leader. Empty if the last response was current. */
+    char stale_since[32];
+    uint64_t stale_at_ms; /* Monotonic time of the first stale response, or 0 if the last response was current. */
+    uint64_t wait_until_ms; /* Monotonic deadline of --wait, or 0 if the last write request covered the whole wait. */
+    const char *passphrase; /* Passphrase that encrypts a backup with secrets, or NULL. Borrowed. */
+    FILE *errors; /* Stream for error messages. This is stderr unless a command captures the messages. */
 };
 
 struct client_answer {
-    unsigned status;                         /* of the last server that answered */
-    char *body;                              /* owned; a 0 follows it */
+    unsigned status; /* HTTP status from the last server that responded. */
+    char *body; /* Owned and NUL-terminated. */
     size_t length;
-    struct json *json;                       /* owned; NULL if the body is no JSON */
+    struct json *json; /* The parsed body, or NULL if the body is not JSON. Owned. */
 };
 
-/* EXIT_DONE or an exit code with the reason printed. */
+/* Validates the options and initializes the client. On success, the caller must call client_close(). */
 int client_open(struct client *client, const struct client_options *options);
-/* Returns exit_code, or EXIT_WAITED_IN_VAIN with the reason printed: what was read last is of a time before the leader was lost. */
+/* Closes the client and returns exit_code. If the command succeeded but the last response was stale because there is no
+ * leader, prints a warning and returns EXIT_TIMEOUT instead. */
 int client_close(struct client *client, int exit_code);
-/* Starts `call` at one server: adds the address and the headers that every request has. `path` begins behind the API prefix;
- * idempotency_key "": none. */
+/* Starts an asynchronous request to one server, adding the URL and the common headers to `call`. Pass an empty
+ * idempotency_key to omit that header. */
 struct http_client_request *client_start(struct client *client, size_t server, const char *path, const char *idempotency_key, struct http_call call);
-/* Sends to the servers in turn until one gives a final answer. EXIT_DONE: *out is set (any status; free it). Otherwise the
- * reason was printed: EXIT_NO_COORDINATOR, EXIT_WAITED_IN_VAIN. `path` begins behind the API prefix; body NULL: none. */
+/* Sends a request to each server in turn until one returns a final response. `body` may be NULL. Returns EXIT_OK for
+ * any HTTP status, and the caller must then free *out. Returns EXIT_NO_COORDINATOR or EXIT_TIMEOUT if no server
+ * responded. */
 int client_call(struct client *client, enum http_method method, const char *path, const char *body, struct client_answer *out);
-/* client_call and client_outcome; if that is not EXIT_DONE, the error was printed and *out needs no freeing. */
+/* Like client_call(), but also treats a status other than 2xx as an error. On error, *out does not need to be freed. */
 int client_do(struct client *client, enum http_method method, const char *path, const char *body, struct client_answer *out);
-/* The status of an answer as an exit code: EXIT_DONE for 2xx; EXIT_WAITED_IN_VAIN if no leader was there in time, or the leader was lost. */
+/* Maps a response to an exit code without printing anything. Returns EXIT_OK for 2xx, EXIT_TIMEOUT if there was no
+ * leader or the leader failed during the request, and EXIT_FAILED otherwise. */
 int client_outcome(const struct client_answer *answer);
-/* Prints the error of an answer and what can be done about it. `place`: what it is about, if the error does not say that; NULL: nothing. */
+/* Prints an error response with a suggested fix. If `context` is not NULL, it is printed as a prefix to identify the
+ * affected object. */
 void client_print_error(const struct client *client, const struct client_answer *answer, const char *place);
-/* One item of "diagnostics", whose place in the program stands in front: "error E021: no operator `emt` (did you mean `emit`?)" */
+/* Prints one element of "diagnostics" with its severity, code, message and hint. The caller prints the source location
+ * first. */
 void client_print_diagnostic(FILE *to, const struct json *diagnostic);
-/* --wait begins. Returns as much of it as one request may ask for: coordinators have a limit, and the answer must come within --timeout. */
+/* Starts the --wait period and returns the number of seconds that one request may wait on the server. The result is
+ * capped by the coordinator's limit and by --timeout. */
 double client_begin_wait(struct client *client);
-/* --wait was more than that, and is not over. */
+/* Returns true if --wait is too long for a single request and has not expired yet. */
 bool client_may_wait(const struct client *client);
-/* The rest of --wait. *answer: the group as a write answered it, or zeroed; afterwards as it is then. EXIT_DONE, or an exit code as of client_call. */
+/* Polls a group until its deployment finishes or --wait expires. On entry, *response is the response to the write
+ * request, or zeroed. Each poll replaces it with the current state of the group. */
 int client_wait_for_group(struct client *client, const char *name, struct client_answer *answer);
-/* The same for a worker that drains; *left: its pipelines. */
+/* Polls a draining worker until it has no pipelines or --wait expires. Updates *remaining, the number of pipelines
+ * still on the worker. */
 int client_wait_for_worker(struct client *client, const char *name, unsigned *left);
 bool client_is_json_output(const struct client *client);
 void client_print_body(const struct client_answer *answer);
 void client_answer_free(struct client_answer *answer);
-/* The whole list behind a paged path ("/workers", "workers"): calls visit for each item. EXIT_DONE or an exit code. */
+/* Reads every page of a list and calls `visit` for each item. `key` names the array in the response, for example
+ * "workers" for the path "/workers". */
 int client_each(struct client *client, const char *path, const char *key, void (*visit)(void *arg, const struct json *item), void *arg);
-/* Returns after this time; the loop goes on meanwhile. */
+/* Runs the event loop for `ms` milliseconds. */
 void client_pause(struct client *client, uint64_t ms);
-/* `segment` percent-encoded for a path. */
+/* Percent-encodes `segment` and appends it to a URL path. */
 void client_append_segment(struct text_builder *path, const char *segment);
-/* "/pipelines/GROUP/PIPELINE" */
+/* Appends "/pipelines/GROUP/PIPELINE" to a URL path. */
 void client_append_pipeline(struct text_builder *path, const char *group, const char *pipeline);
 
-/* A command that talks to the coordinators, with a fixed number of arguments. */
+/* Describes a command that calls the coordinator API. */
 struct client_command {
     const char *name;
-    const struct option *rows;               /* its own flags, of a struct that begins with struct client_options; may be none */
+    /* Command-specific flags, or NULL. Their options struct must begin with a struct client_options. */
+    const struct option *rows;
     size_t rows_count;
     size_t arguments_count;
-    size_t optional_count;                   /* of these, the last ones: NULL if they are missing */
-    const char *usage;                       /* said when there are more or fewer */
-    bool is_text;                            /* there is no JSON of what it prints */
+    size_t optional_count; /* Number of trailing arguments that are optional. Omitted ones are passed as NULL. */
+    const char *usage; /* Error message for a wrong number of arguments. */
+    bool is_text; /* The command does not support JSON output. */
     int (*work)(struct client *client, char *const *arguments);
 };
-/* Parses the flags into *options (zeroed), runs `work` with an open client and frees everything; returns the exit code. */
+/* Parses the flags into *options, which must be zeroed, and calls command->execute with an open client. Frees the
+ * client and the options, and returns the exit code. */
 int client_run(const struct client_command *command, void *options, int argc, char **argv);
 

@@ -1,14 +1,17 @@
-/* perun apply, deploy, diff and explain: connectors first, then groups. apply makes the cluster equal to the files (POST, else PUT); deploy creates and
- * never changes; diff, and apply --dry-run, say what apply would do, and explain where each pipeline would run, and why. */
+/* Commands that read spec files. All of them process connectors before groups.
+ * - `perun apply` creates or updates the objects in the files.
+ * - `perun deploy` creates objects but never updates them.
+ * - `perun diff` and `perun apply --dry-run` print the changes that apply would make.
+ * - `perun explain` prints where each pipeline would be placed, and why. */
 
 #include "cli/client.h"
 #include "cli/diff.h"
 #include "cli/table.h"
 
-#define NOT_SAID "it has not said why; 'perun get pipelines' shows it"
+#define NOT_SAID "no reason reported yet; check 'perun get pipelines'"
 
-#define NO_FILES "name the files with -f FILE"
-#define FILES "group spec, or connectors and groups, as JSON or YAML; a folder of such files; - is standard input; may be repeated"
+#define NO_FILES "specify the spec files with -f FILE"
+#define FILES "JSON or YAML file of groups and connectors, a directory of such files, or - for standard input (repeatable)"
 
 enum action { ACTION_APPLY, ACTION_DEPLOY, ACTION_EXPLAIN, ACTION_SHOW, ACTION_DIFF };
 
@@ -21,7 +24,7 @@ struct apply_options {
 };
 static const struct option rows[] = {
     OPTION_ROW(struct apply_options, files, "file|f", LIST, NULL, FILES)
-    OPTION_ROW(struct apply_options, is_dry_run, "dry-run", BOOL, "false", "change nothing, and say what would change")
+    OPTION_ROW(struct apply_options, is_dry_run, "dry-run", BOOL, "false", "show the changes without applying them")
 };
 
 static void report(const struct client *client, const char *what, const char *name, const char *change, const struct client_answer *answer)
@@ -32,7 +35,7 @@ static void report(const struct client *client, const char *what, const char *na
     }
     const char *status = json_text_or(answer->json, "status", NULL);
     printf("%s %s: %s%s%s\n", what, name, answer->status == 201 ? "created" : change, status == NULL ? "" : ", ", status == NULL ? "" : status);
-    fflush(stdout);                          /* what follows on standard error is about this line */
+    fflush(stdout); /* Print this line before the related messages on stderr. */
 }
 
 static int refused(const struct client *client, const struct spec_item *item, struct client_answer *answer)
@@ -52,13 +55,14 @@ static int call(struct client *client, enum http_method method, const char *coll
     return client_call(client, method, text_builder_cstr(&path), method == HTTP_GET ? NULL : item->body, answer);
 }
 
-/* The outcome of a group write as an exit code, with the reason printed. */
+/* Returns the exit code for a group that was created or updated. Prints the reason if the group is not running or was
+ * rolled back. */
 static int group_outcome(const char *name, const struct client_answer *answer, bool is_rolled_back)
 {
     const char *status = json_text_or(answer->json, "status", "");
     const struct json *rollout = json_get(answer->json, "rollout");
     if (is_rolled_back) {
-        fprintf(stderr, "perun: group %s, pipeline %s: %s; the version before is back\n", name, json_text_or(rollout, "failed_pipeline", "?"),
+        fprintf(stderr, "perun: group %s, pipeline %s: %s; rolled back to the previous version\n", name, json_text_or(rollout, "failed_pipeline", "?"),
                 json_text_or(rollout, "error", "?"));
         return EXIT_FAILED;
     }
@@ -76,7 +80,7 @@ static bool has_rolled_back(const struct client_answer *group)
     return strcmp(json_text_or(json_get(group->json, "rollout"), "state", ""), "rolled_back") == 0;
 }
 
-/* What becomes of the group of `pipeline`, "GROUP/PIPELINE", in the rest of --wait. */
+/* Waits for the group that contains `pipeline` ("GROUP/PIPELINE") to finish deploying, and returns its exit code. */
 static int user_outcome(struct client *client, const char *pipeline)
 {
     OWNED(text_builder) name = { 0 };
@@ -86,7 +90,7 @@ static int user_outcome(struct client *client, const char *pipeline)
     return exit_code != EXIT_DONE ? exit_code : group_outcome(text_builder_cstr(&name), &group, has_rolled_back(&group));
 }
 
-/* Pipelines that use it and do not run since as an exit code, with the reasons printed. */
+/* Reports the pipelines that are not running after a change to their connector, and returns the exit code. */
 static int connector_outcome(struct client *client, const struct spec_item *item, const struct client_answer *answer)
 {
     int exit_code = EXIT_DONE;
@@ -96,7 +100,7 @@ static int connector_outcome(struct client *client, const struct spec_item *item
         int outcome = has_failed ? EXIT_FAILED : EXIT_WAITED_IN_VAIN;
         if (!has_failed && client_may_wait(client)) outcome = user_outcome(client, json_text_or(p, "pipeline", "?"));
         else fprintf(stderr, "perun: connector %s, pipeline %s: %s: %s%s\n", item->name, json_text_or(p, "pipeline", "?"), status,
-                     json_text_or(p, "error", NOT_SAID), is_back ? "; its group uses the former content again" : "");
+                     json_text_or(p, "error", NOT_SAID), is_back ? "; the group was rolled back to the previous connector settings" : "");
         if (exit_code != EXIT_FAILED && outcome != EXIT_DONE) exit_code = outcome;
     }
     return exit_code;
@@ -108,14 +112,15 @@ static int apply_connector(struct client *client, const struct spec_item *item, 
     int exit_code = call(client, HTTP_POST, "/connectors", item, &answer);
     if (exit_code != EXIT_DONE) return exit_code;
     bool is_same = answer.status == 200, is_update = answer.status == 409;
-    if (may_update && (is_same || is_update)) {              /* who could not run with the same content tries it again */
+    /* Send a PUT even if the connector is unchanged, so that pipelines that failed with these settings are retried. */
+    if (may_update && (is_same || is_update)) {
         client_answer_free(&answer);
         exit_code = call(client, HTTP_PUT, "/connectors/", item, &answer);
         if (exit_code != EXIT_DONE) return exit_code;
     }
     if (client_outcome(&answer) != EXIT_DONE) return refused(client, item, &answer);
     bool is_again = json_first(json_get(answer.json, "rolled_pipelines")) != NULL;
-    report(client, "connector", item->name, is_update ? "updated" : is_again ? "tried again" : "up to date", &answer);
+    report(client, "connector", item->name, is_update ? "updated" : is_again ? "retried" : "up to date", &answer);
     spec_item_warn_of_loss(item, answer.json);
     return client->options->wait > 0 ? connector_outcome(client, item, &answer) : EXIT_DONE;
 }
@@ -132,12 +137,12 @@ static uint64_t states_lost(const struct json *group)
     return sum;
 }
 
-struct before {                              /* of a group that is there */
-    uint64_t update;                         /* the last one */
+struct before { /* Values of an existing group before it is updated. */
+    uint64_t update; /* Version of the most recent rollout. */
     uint64_t states_lost;
 };
 
-/* PUT, as an update if the group is there. */
+/* Creates or updates a group with PUT, after recording its current values in *before. */
 static int put_group(struct client *client, const struct spec_item *item, struct client_answer *answer, struct before *before)
 {
     int exit_code = call(client, HTTP_GET, "/pipeline-groups/", item, answer);
@@ -170,7 +175,7 @@ static int apply_group(struct client *client, const struct spec_item *item, bool
     if (answer.status == 200 && !is_updated) print_current_warnings(client, item, answer.json);
     else spec_item_print_diagnostics(item, json_get(answer.json, "diagnostics"), NULL);
     if (is_updated && states_lost(answer.json) > before.states_lost)
-        fprintf(stderr, "perun: group %s: what its windows and other operators remembered is lost in part; 'perun events' says why\n", item->name);
+        fprintf(stderr, "perun: group %s: the update reset some operator state; run 'perun events' for details\n", item->name);
     return client->options->wait > 0 ? group_outcome(item->name, &answer, is_rolled_back) : EXIT_DONE;
 }
 
@@ -179,9 +184,9 @@ static void print_place(const struct spec_item *item, const struct json *place)
     const char *worker = json_text_or(place, "worker_id", "");
     bool is_placed = worker[0] != '\0';
     struct table table = { 0 };
-    printf("%s/%s: %s%s: %s\n", item->name, json_text_or(place, "pipeline_name", "?"), is_placed ? "on " : "nowhere", worker,
+    printf("%s/%s: %s%s: %s\n", item->name, json_text_or(place, "pipeline_name", "?"), is_placed ? "on " : "cannot be placed", worker,
            json_text_or(place, "reason", "?"));
-    table_open(&table, "  WORKER|TAKES IT|WHY");
+    table_open(&table, "  WORKER|ELIGIBLE|REASON");
     for (const struct json *c = json_first(json_get(place, "candidates")); c != NULL; c = json_next(c)) {
         table_cell(&table, "  %s", json_text_or(c, "worker_id", "?"));
         table_cell(&table, "%s", json_bool_or(c, "eligible", false) ? "yes" : "no");
@@ -197,7 +202,7 @@ static int explain_group(struct client *client, const struct spec_item *item, bo
     int exit_code = item->is_connector ? EXIT_DONE : client_call(client, HTTP_POST, "/explain", item->body, &answer);
     if (exit_code != EXIT_DONE || item->is_connector) return exit_code;
     if (has_connectors && diff_lacks_connectors_only(json_get(answer.json, "diagnostics")))
-        fprintf(stderr, "perun: group %s is explained with the connectors of the cluster, not those of the files: apply new ones first\n", item->name);
+        fprintf(stderr, "perun: group %s: explain uses only connectors that exist in the cluster; apply the new connectors first\n", item->name);
     if (client_outcome(&answer) != EXIT_DONE) return refused(client, item, &answer);
     if (client_is_json_output(client)) {
         client_print_body(&answer);
@@ -209,7 +214,8 @@ static int explain_group(struct client *client, const struct spec_item *item, bo
     return json_bool_or(answer.json, "feasible", false) ? EXIT_DONE : EXIT_FAILED;
 }
 
-/* One that is refused, or waits for its broker, keeps none of the others from the cluster. The first trouble is the exit code. */
+/* Processes all items, continuing after an item is rejected or times out. Returns the exit code of the first
+ * failure. */
 static int apply_items(struct client *client, const struct spec_items *items, enum action action)
 {
     int result = EXIT_DONE;
@@ -233,7 +239,7 @@ static int work(struct client *client, char *const *arguments)
     bool is_odd = action >= ACTION_SHOW && client_is_json_output(client);
     (void)arguments;
     int exit_code = options->files.count == 0 ? command_usage(options->command, NO_FILES) :
-                    is_odd ? command_usage(options->command, "what would change is a text: -o json is not taken") : EXIT_DONE;
+                    is_odd ? command_usage(options->command, "-o json is not supported when showing a diff") : EXIT_DONE;
     for (size_t i = 0; i < options->files.count && exit_code == EXIT_DONE; i++)
         if (spec_file_read(&items, options->files.items[i]) != 0) exit_code = EXIT_FAILED;
     if (exit_code == EXIT_DONE && !spec_items_are_unique(&items)) exit_code = EXIT_FAILED;
@@ -242,7 +248,7 @@ static int work(struct client *client, char *const *arguments)
     return exit_code;
 }
 
-/* `dry-run`, the last row, is for apply alone. */
+/* Runs apply, deploy, explain or diff. Only apply accepts --dry-run, which must be the last entry in `rows`. */
 static int run(const char *name, enum action action, int argc, char **argv)
 {
     const struct client_command command = { .name = name, .rows = rows, .rows_count = ARRAY_COUNT(rows) - (action != ACTION_APPLY), .usage = NO_FILES,

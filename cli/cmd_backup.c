@@ -1,4 +1,5 @@
-/* perun backup: the state of a cluster in one file, and a new cluster out of it. */
+/* Implements `perun backup`, which saves the cluster state to a file, inspects such a file, or restores it as a new
+ * cluster. */
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
@@ -17,24 +18,25 @@ struct save_options {
     bool with_secrets, force;
 };
 static const struct option save_rows[] = {
-    OPTION_ROW(struct save_options, with_secrets, "with-secrets", BOOL, "false", "passwords and tokens too; the file is encrypted then")
-    OPTION_ROW(struct save_options, passphrase_file, "passphrase-file", TEXT, NULL, "its first line is the passphrase for that")
-    OPTION_ROW(struct save_options, force, "force", BOOL, "false", "replace FILE if it is there")
+    OPTION_ROW(struct save_options, with_secrets, "with-secrets", BOOL, "false", "include passwords and tokens, and encrypt the backup")
+    OPTION_ROW(struct save_options, passphrase_file, "passphrase-file", TEXT, NULL, "file whose first line is the encryption passphrase")
+    OPTION_ROW(struct save_options, force, "force", BOOL, "false", "overwrite FILE if it exists")
 };
 
 struct read_options {
     char *data_dir, *passphrase_file, *output;
 };
 static const struct option inspect_rows[] = {
-    OPTION_ROW(struct read_options, passphrase_file, "passphrase-file", TEXT, NULL, "of a backup with secrets")
-    OPTION_ROW(struct read_options, output, "output|o", TEXT, "table", "table or json")
+    OPTION_ROW(struct read_options, passphrase_file, "passphrase-file", TEXT, NULL, "file containing the passphrase of an encrypted backup")
+    OPTION_ROW(struct read_options, output, "output|o", TEXT, "table", "output format: table or json")
 };
 static const struct option restore_rows[] = {
-    OPTION_ROW(struct read_options, data_dir, "data-dir", TEXT, "./perun-data", "of the first coordinator of the new group; empty or missing")
-    OPTION_ROW(struct read_options, passphrase_file, "passphrase-file", TEXT, NULL, "of a backup with secrets")
+    OPTION_ROW(struct read_options, data_dir, "data-dir", TEXT, "./perun-data", "data directory for the new cluster's first coordinator; must be empty or not exist")
+    OPTION_ROW(struct read_options, passphrase_file, "passphrase-file", TEXT, NULL, "file containing the passphrase of an encrypted backup")
 };
 
-/* The first line of the file; NULL without one. The caller owns it. False: it cannot be read, which was said. */
+/* Reads the first line of the file into *out, which the caller frees. Does nothing if `path` is NULL. Prints an error
+ * and returns false if the file cannot be read. */
 static bool read_passphrase(const char *path, char **out)
 {
     OWNED(text_builder) content = { 0 };
@@ -46,7 +48,8 @@ static bool read_passphrase(const char *path, char **out)
     return true;
 }
 
-/* Checks a backup, and restores it into `data_dir` unless that is NULL. *about is what it has, also as text. False: the reason was printed. */
+/* Verifies a backup and, if `data_dir` is not NULL, restores it there. Returns a JSON summary of the contents,
+ * serialized in *text and parsed in *summary. Prints an error and returns false on failure. */
 static bool read_backup(const char *path, struct text content, const char *passphrase, const char *data_dir, struct text_builder *text, struct json **about)
 {
     OWNED(text_builder) why = { 0 };
@@ -56,7 +59,7 @@ static bool read_backup(const char *path, struct text content, const char *passp
     return rc == 0;
 }
 
-/* ---- inspect, restore ---- */
+/* ---- backup inspect and backup restore ---- */
 static void print_names(const struct json *about, const char *key, const char *title)
 {
     struct text name;
@@ -70,18 +73,18 @@ static void print_names(const struct json *about, const char *key, const char *t
 static void print_about(const struct json *about)
 {
     const struct json *policy = json_get(about, "scaling_policy");
-    printf("made at %s by perun %s: entry %" PRIu64 " of cluster %s\n", json_text_or(about, "made_at", ""), json_text_or(about, "version", ""),
+    printf("created at %s by perun %s from log index %" PRIu64 " of cluster %s\n", json_text_or(about, "made_at", ""), json_text_or(about, "version", ""),
            json_u64_or(about, "index", 0), json_text_or(about, "cluster_id", "-"));
     if (policy == NULL) {
-        printf("whole, and encrypted: --passphrase-file shows what is in it\n");
+        printf("the backup is intact and encrypted; use --passphrase-file to list its contents\n");
         return;
     }
     print_names(about, "groups", "groups");
     print_names(about, "connectors", "connectors");
-    printf("scaling policy: %" PRIu64 " to %" PRIu64 " workers (0: off)\n", json_u64_or(policy, "min_workers", 0), json_u64_or(policy, "max_workers", 0));
+    printf("scaling policy: %" PRIu64 " to %" PRIu64 " workers (0 means disabled)\n", json_u64_or(policy, "min_workers", 0), json_u64_or(policy, "max_workers", 0));
     if (json_count(json_get(about, "missing")) == 0) return;
-    print_names(about, "missing", "secrets left out");
-    printf("'perun apply -f FILE' with them, in the new group, lets these run again\n");
+    print_names(about, "missing", "omitted secrets");
+    printf("after restoring, supply these secrets with 'perun apply -f FILE' so that the affected pipelines can run\n");
 }
 
 static int run(const struct read_options *options, const char *path)
@@ -94,7 +97,7 @@ static int run(const struct read_options *options, const char *path)
     if (is_good && options->output != NULL && strcmp(options->output, "json") == 0) printf("%s\n", text_builder_cstr(&text));
     else if (is_good) print_about(about);
     if (is_good && options->data_dir != NULL)
-        printf("restored into %s: 'perun coordinator --data-dir %s' begins the new group\n", options->data_dir, options->data_dir);
+        printf("restored into %s; start the new cluster with 'perun coordinator --data-dir %s'\n", options->data_dir, options->data_dir);
     json_free(about);
     free(passphrase);
     return is_good ? EXIT_DONE : EXIT_FAILED;
@@ -106,13 +109,13 @@ static int run_offline(const char *name, const struct option *rows, size_t rows_
     OWNED(option_rest) rest = { 0 };
     int exit_code = EXIT_DONE;
     if (!command_options(name, rows, rows_count, &options, argc, argv, &rest, &exit_code)) return exit_code;
-    if (rest.positional_count != 1) exit_code = command_usage(name, "name one file: perun %s FILE", name);
+    if (rest.positional_count != 1) exit_code = command_usage(name, "expected one file: perun %s FILE", name);
     else exit_code = run(&options, rest.positional[0]);
     options_free(rows, rows_count, &options);
     return exit_code;
 }
 
-/* ---- save ---- */
+/* ---- backup save ---- */
 static bool write_file(const char *path, struct text content)
 {
     int rc = file_replace(path, content);
@@ -129,9 +132,9 @@ static int save(struct client *client, char *const *arguments)
     struct json *about = NULL;
     char *passphrase = NULL;
     if (options->with_secrets != (options->passphrase_file != NULL))
-        return command_usage("backup save", "--with-secrets and --passphrase-file go together: secrets are only saved encrypted");
+        return command_usage("backup save", "--with-secrets and --passphrase-file must be used together, because secrets are always saved encrypted");
     if (!options->force && access(path, F_OK) == 0) {
-        fprintf(stderr, "perun: %s is there already: --force replaces it\n", path);
+        fprintf(stderr, "perun: %s already exists; use --force to overwrite it\n", path);
         return EXIT_FAILED;
     }
     if (!read_passphrase(options->passphrase_file, &passphrase)) return EXIT_FAILED;
@@ -141,7 +144,7 @@ static int save(struct client *client, char *const *arguments)
     if (exit_code == EXIT_DONE && (!read_backup(path, content, passphrase, NULL, &text, &about) || !write_file(path, content))) exit_code = EXIT_FAILED;
     if (exit_code == EXIT_DONE && client_is_json_output(client)) printf("%s\n", text_builder_cstr(&text));
     else if (exit_code == EXIT_DONE)
-        printf("%s: entry %" PRIu64 ", groups: %u, connectors: %u, %s, %zu bytes\n", path, json_u64_or(about, "index", 0),
+        printf("%s: log index %" PRIu64 ", groups: %u, connectors: %u, %s, %zu bytes\n", path, json_u64_or(about, "index", 0),
                json_count(json_get(about, "groups")), json_count(json_get(about, "connectors")),
                passphrase == NULL ? "without secrets" : "with secrets, encrypted", content.length);
     json_free(about);
@@ -157,11 +160,11 @@ int cmd_restore(int argc, char **argv)
 int cmd_backup(int argc, char **argv)
 {
     static const struct client_command saving = { .name = "backup save", .rows = save_rows, .rows_count = ARRAY_COUNT(save_rows), .arguments_count = 1,
-                                                  .usage = "name one file: perun backup save FILE", .work = save };
+                                                  .usage = "expected one file: perun backup save FILE", .work = save };
     const char *word = argc > 0 ? argv[0] : "";
     if (command_words_help("backup", argc, argv)) return EXIT_DONE;
     if (strcmp(word, "save") == 0) return client_run(&saving, &(struct save_options){ 0 }, argc - 1, argv + 1);
     if (strcmp(word, "inspect") == 0) return run_offline("backup inspect", inspect_rows, ARRAY_COUNT(inspect_rows), argc - 1, argv + 1);
     if (strcmp(word, "restore") == 0) return run_offline("backup restore", restore_rows, ARRAY_COUNT(restore_rows), argc - 1, argv + 1);
-    return command_usage("backup", "save FILE, inspect FILE or restore FILE, not '%s'", word);
+    return command_usage("backup", "unknown subcommand '%s'; expected save FILE, inspect FILE or restore FILE", word);
 }

@@ -1,4 +1,4 @@
-/* perun check FILE: compiles a program and says what is wrong with it. */
+/* Implements `perun check`, which compiles a program and prints its diagnostics. */
 #include <stdio.h>
 
 #include "cli/commands.h"
@@ -15,10 +15,10 @@ struct check_options {
     struct known_options known;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct check_options, output, "output|o", TEXT, "text", "text or json")
-    OPTION_ROW(struct check_options, use, "for", TEXT, "any", "what the program must be fit for: any, run, simulate or deploy")
-    OPTION_ROW(struct check_options, replicas, "replicas", U64, "1", "how many of it shall run")
-    OPTION_ROW(struct check_options, partition_key, "partition-key", TEXT, NULL, "field that shares the events out among them")
+    OPTION_ROW(struct check_options, output, "output|o", TEXT, "text", "output format: text or json")
+    OPTION_ROW(struct check_options, use, "for", TEXT, "any", "intended use to check the program for: any, run, simulate or deploy")
+    OPTION_ROW(struct check_options, replicas, "replicas", U64, "1", "number of replicas that the program will run with")
+    OPTION_ROW(struct check_options, partition_key, "partition-key", TEXT, NULL, "event field used to partition events among the replicas")
 #define X(field, names, kind, fallback, help) OPTION_ROW(struct check_options, field, names, kind, fallback, help)
 #include "cli/known_connectors.def"
 #undef X
@@ -92,10 +92,10 @@ int cmd_check(int argc, char **argv)
     if (!command_options("check", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code)) return exit_code;
     enum vpl_mode mode;
     bool is_output = strcmp(options.output, "json") == 0 || strcmp(options.output, "text") == 0;
-    if (rest.positional_count != 1) exit_code = command_usage("check", "name one program file");
-    else if (options.replicas > LIMIT_REPLICAS_MAX) exit_code = command_usage("check", "--replicas is at most %u", LIMIT_REPLICAS_MAX);
-    else if (!is_output) exit_code = command_usage("check", "--output is text or json");
-    else if (!mode_of(options.use, &mode)) exit_code = command_usage("check", "--for is any, run, simulate or deploy");
+    if (rest.positional_count != 1) exit_code = command_usage("check", "expected one program file");
+    else if (options.replicas > LIMIT_REPLICAS_MAX) exit_code = command_usage("check", "--replicas must be at most %u", LIMIT_REPLICAS_MAX);
+    else if (!is_output) exit_code = command_usage("check", "--output must be text or json");
+    else if (!mode_of(options.use, &mode)) exit_code = command_usage("check", "--for must be any, run, simulate or deploy");
     else exit_code = check_with_known(rest.positional[0], &options, mode);
     options_free(option_rows, ARRAY_COUNT(option_rows), &options);
     return exit_code;

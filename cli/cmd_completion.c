@@ -1,4 +1,5 @@
-/* perun completion bash|zsh: a script for the shell. Flags come from the --help of each command, names from the cluster. */
+/* Implements `perun completion`, which prints a completion script for bash or zsh. The script reads flags from each
+ * command's --help and object names from the cluster. */
 #include <stdio.h>
 #include <string.h>
 
@@ -41,7 +42,7 @@ int cmd_completion(int argc, char **argv)
 {
     bool is_zsh = argc == 1 && strcmp(argv[0], "zsh") == 0;
     if (command_words_help("completion", argc, argv)) return EXIT_DONE;
-    if (argc != 1 || (!is_zsh && strcmp(argv[0], "bash") != 0)) return command_usage("completion", "name the shell: bash or zsh");
+    if (argc != 1 || (!is_zsh && strcmp(argv[0], "bash") != 0)) return command_usage("completion", "expected a shell name: bash or zsh");
     if (is_zsh) printf("autoload -Uz compinit bashcompinit && compinit && bashcompinit\n");
     printf("_perun_commands=\"help version");
     for (size_t i = 0; i < ARRAY_COUNT(names); i++) printf(" %s", names[i]);

@@ -1,4 +1,5 @@
-/* perun coordinator: options, then the composition root. perun coordinator recover: for a group that has lost its majority. */
+/* Implements `perun coordinator`, which starts the coordinator daemon, and `perun coordinator recover`, which recovers
+ * a Raft cluster that has lost its quorum. */
 #include <string.h>
 
 #include "cli/commands.h"
@@ -9,9 +10,9 @@ struct recover_options {
     bool accept_loss;
 };
 static const struct option recover_rows[] = {
-    OPTION_ROW(struct recover_options, data_dir, "data-dir", TEXT, "./perun-data", "of the coordinator that is left")
-    OPTION_ROW(struct recover_options, raft_address, "raft-address", TEXT, "", "host:port of its Raft port; default: it tells the others itself")
-    OPTION_ROW(struct recover_options, accept_loss, "accept-loss", BOOL, "false", "do it; else only what it would cost is said")
+    OPTION_ROW(struct recover_options, data_dir, "data-dir", TEXT, "./perun-data", "data directory of the surviving coordinator")
+    OPTION_ROW(struct recover_options, raft_address, "raft-address", TEXT, "", "Raft address of this coordinator as host:port (default: announced automatically)")
+    OPTION_ROW(struct recover_options, accept_loss, "accept-loss", BOOL, "false", "perform the recovery; without this flag, only report what could be lost")
 };
 
 static int recover(int argc, char **argv)
@@ -20,7 +21,7 @@ static int recover(int argc, char **argv)
     struct option_rest rest;
     int exit_code = EXIT_DONE;
     if (!command_options("coordinator recover", recover_rows, ARRAY_COUNT(recover_rows), &options, argc, argv, &rest, &exit_code)) return exit_code;
-    if (rest.positional_count > 0) exit_code = command_usage("coordinator recover", "no argument '%s' is taken", rest.positional[0]);
+    if (rest.positional_count > 0) exit_code = command_usage("coordinator recover", "unexpected argument '%s'", rest.positional[0]);
     else exit_code = coordinator_recover(options.data_dir, options.raft_address, options.accept_loss);
     options_free(recover_rows, ARRAY_COUNT(recover_rows), &options);
     option_rest_free(&rest);
@@ -34,7 +35,7 @@ int cmd_coordinator(int argc, char **argv)
     int exit_code = EXIT_DONE;
     if (argc > 0 && strcmp(argv[0], "recover") == 0) return recover(argc - 1, argv + 1);
     if (!command_options("coordinator", coordinator_option_table, coordinator_option_count, &options, argc, argv, &rest, &exit_code)) return exit_code;
-    if (rest.positional_count > 0) exit_code = command_usage("coordinator", "no argument '%s' is taken", rest.positional[0]);
+    if (rest.positional_count > 0) exit_code = command_usage("coordinator", "unexpected argument '%s'", rest.positional[0]);
     else exit_code = coordinator_main(&options);
     options_free(coordinator_option_table, coordinator_option_count, &options);
     return exit_code;

@@ -1,4 +1,4 @@
-/* perun delete KIND NAME. */
+/* Implements `perun delete`, which deletes a group, connector or worker. */
 
 #include "cli/client.h"
 
@@ -7,7 +7,7 @@ struct delete_options {
     bool force;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct delete_options, force, "force", BOOL, "false", "a worker: now, its pipelines are placed again after")
+    OPTION_ROW(struct delete_options, force, "force", BOOL, "false", "delete a worker without draining it; its pipelines are reassigned afterwards")
 };
 
 static int delete_object(struct client *client, char *const *arguments)
@@ -17,7 +17,7 @@ static int delete_object(struct client *client, char *const *arguments)
     const char *kind = arguments[0], *name = arguments[1], *prefix = NULL;
     for (size_t i = 0; i < ARRAY_COUNT(paths); i++)
         if (strcmp(paths[i][0], kind) == 0) prefix = paths[i][1];
-    if (prefix == NULL) return command_usage("delete", "no kind '%s': group, connector or worker", kind);
+    if (prefix == NULL) return command_usage("delete", "unknown kind '%s'; expected group, connector or worker", kind);
     OWNED(text_builder) path = { 0 };
     OWNED(client_answer) answer = { 0 };
     text_append_cstr(&path, prefix);
@@ -37,6 +37,6 @@ static int delete_object(struct client *client, char *const *arguments)
 int cmd_delete(int argc, char **argv)
 {
     static const struct client_command command = { .name = "delete", .rows = option_rows, .rows_count = ARRAY_COUNT(option_rows), .arguments_count = 2,
-                                                   .usage = "give a kind and a name: perun delete group g1", .work = delete_object };
+                                                   .usage = "expected a kind and a name, for example: perun delete group g1", .work = delete_object };
     return client_run(&command, &(struct delete_options){ 0 }, argc, argv);
 }

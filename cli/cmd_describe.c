@@ -1,4 +1,5 @@
-/* perun describe KIND NAME: one object as indented text, the placements of a group, where the events of a pipeline stay, and its last 20 events. */
+/* Implements `perun describe`, which prints one object as indented text, followed by its recent history events. For a
+ * pipeline, it also prints per-operator statistics. */
 
 #include "cli/history.h"
 #include "cli/table.h"
@@ -14,7 +15,7 @@ static const struct kind_path {
     { "pipeline", "/pipelines/" },
 };
 
-/* They are a table of their own. */
+/* Returns true for the fields that print_operators() shows in a separate table. */
 static bool is_operators(const char *name) { return strcmp(name, "operators") == 0 || strcmp(name, "operators_total") == 0; }
 
 static void print_value(const struct json *value, int indent)
@@ -30,7 +31,7 @@ static void print_value(const struct json *value, int indent)
         return;
     }
     printf(json_count(value) == 0 ? " -\n" : "\n");
-    if (indent > 8) return;                  /* our own objects are never deeper */
+    if (indent > 8) return; /* API objects are never nested more deeply than this. */
     for (const struct json *member = json_first(value); member != NULL; member = json_next(member)) {
         if (json_is(value, JSON_OBJECT) && is_operators(json_key(member))) continue;
         printf("%*s%s", indent, "", json_is(value, JSON_OBJECT) ? json_key(member) : "-");
@@ -46,10 +47,10 @@ static void print_operators(const struct json *pipeline)
     OWNED(table) table = { 0 };
     bool is_running = strcmp(json_text_or(pipeline, "status", ""), "Running") == 0;
     if (json_is(operators, JSON_NULL) && json_text_or(pipeline, "worker_id", "")[0] != '\0')
-        printf("\n%s: nothing is known of its operators\n", is_running ? "its worker does not answer" : "it does not run now");
+        printf("\noperator statistics are unavailable because %s\n", is_running ? "the worker is not responding" : "the pipeline is not running");
     if (json_count(operators) == 0) return;
     table_open(&table, "STREAM|OPERATOR|IN|OUT|PARTITIONS|STATE_BYTES|EVICTED|LATE");
-    table.hidden = ~0u << 4;                 /* unless some operator has such a number */
+    table.hidden = ~0u << 4; /* Hide the columns after OUT unless an operator has a nonzero value in them. */
     for (const struct json *o = json_first(operators); o != NULL; o = json_next(o)) {
         table_cell(&table, "%s", json_text_or(o, "stream", ""));
         table_cell(&table, "%s", json_text_or(o, "operator", ""));
@@ -81,10 +82,10 @@ static int print_events(struct client *client, const char *subject)
 {
     OWNED(table) table = { 0 };
     uint64_t since = 0;
-    table_open(&table, "INDEX|AT|KIND|WHY|ACTOR");
+    table_open(&table, "INDEX|TIME|KIND|REASON|ACTOR");
     int exit_code = history_each(client, &since, EVENTS_SHOWN, subject, add_event, &table);
     if (exit_code == EXIT_DONE) {
-        printf("\nlast events:\n");
+        printf("\nrecent events:\n");
         table_print(&table, stdout);
     }
     return exit_code;
@@ -103,12 +104,12 @@ static int describe(struct client *client, char *const *arguments)
     const char *kind = arguments[0], *name = arguments[1], *prefix = NULL;
     for (size_t i = 0; i < ARRAY_COUNT(kind_paths); i++)
         if (strcmp(kind_paths[i].name, kind) == 0) prefix = kind_paths[i].path;
-    if (prefix == NULL) return command_usage("describe", "no kind '%s': worker, group, pipeline, connector, migration or member", kind);
+    if (prefix == NULL) return command_usage("describe", "unknown kind '%s'; expected worker, group, pipeline, connector, migration or member", kind);
     OWNED(text_builder) path = { 0 };
     OWNED(client_answer) answer = { 0 };
     struct text group, pipeline;
     bool is_pipeline = strcmp(kind, "pipeline") == 0;
-    if (is_pipeline && !text_cut(text_of(name), '/', &group, &pipeline)) return command_usage("describe", "name it with its group: GROUP/%s", name);
+    if (is_pipeline && !text_cut(text_of(name), '/', &group, &pipeline)) return command_usage("describe", "the pipeline name must include its group: GROUP/%s", name);
     text_append_cstr(&path, prefix);
     if (is_pipeline) append_group(&path, group);
     client_append_segment(&path, is_pipeline ? pipeline.data : name);
@@ -128,6 +129,6 @@ static int describe(struct client *client, char *const *arguments)
 int cmd_describe(int argc, char **argv)
 {
     static const struct client_command command = { .name = "describe", .arguments_count = 2,
-                                                   .usage = "give a kind and a name: perun describe worker w1", .work = describe };
+                                                   .usage = "expected a kind and a name, for example: perun describe worker w1", .work = describe };
     return client_run(&command, &(struct client_options){ 0 }, argc, argv);
 }

@@ -1,5 +1,8 @@
-/* perun doctor: what is wrong with the cluster, what that means for users, and the command that mends it. Everything is read with a viewer's key; what each
- * process says of its disk, its certificates and its clock is asked there, and needs none. The findings are a table, findings.def. */
+/* Implements `perun doctor`, which finds problems in the cluster and prints the impact and a fix for each. The possible
+ * findings are listed in findings.def.
+ *
+ * The API requests need only the viewer role. Disk, certificate and clock data comes directly from each node's /metrics
+ * endpoint, which needs no API key. */
 #include <stdlib.h>
 #include <time.h>
 
@@ -10,17 +13,17 @@
 #include "common/base/url.h"
 
 #define SUBJECTS_SHOWN 5u
-#define NODES_AT_ONCE 100u                   /* fewer than files that a process may have open */
+#define NODES_AT_ONCE 100u /* Keeps concurrent probes below the limit on open files. */
 #define NODE_TIMEOUT_MS 3000u
-#define CERTIFICATE_DAYS 14                  /* as the alert */
-#define DISK_LOW_BYTES 1e9                   /* as the alert */
-#define CLOCKS_APART_MS 1000                 /* beyond what the way of the answers explains */
+#define CERTIFICATE_DAYS 14 /* Same threshold as the PerunCertificateExpires alert. */
+#define DISK_LOW_BYTES 1e9 /* Same threshold as the PerunDiskFull alert. */
+#define CLOCKS_APART_MS 1000 /* Tolerated clock skew, after allowing for request latency. */
 
 enum level { CRITICAL, WARNING, INFO, LEVELS };
 static const char *const level_names[LEVELS] = { "critical", "warning", "info" };
 
 enum finding_kind {
-#define X(kind, name, level, alert, what, users, mend) FOUND_##kind,
+#define X(kind, name, level, alert, problem, impact, fix) FOUND_##kind,
 #include "cli/findings.def"
 #undef X
 };
@@ -29,32 +32,33 @@ static const struct finding_text {
     enum level level;
     const char *alert, *what, *users, *mend;
 } texts[] = {
-#define X(kind, name, level, alert, what, users, mend) { #name, level, alert, what, users, mend },
+#define X(kind, name, level, alert, problem, impact, fix) { #name, level, alert, problem, impact, fix },
 #include "cli/findings.def"
 #undef X
 };
 
 struct finding {
     const struct finding_text *text;
-    char *cause;                             /* owned; NULL: the text says it all */
-    uint64_t count;                          /* found_count: of all its subjects together */
-    struct map subjects;                     /* who has it; values are not used */
+    char *cause; /* Detail printed after the problem description, or NULL. Owned. */
+    uint64_t count; /* Total over all subjects, maintained by add_counted_finding(). */
+    struct map subjects; /* Set of the names of the affected objects. */
 };
 
 struct doctor {
     struct client_options options;
     bool has_looked;
     struct client *client;
-    struct map findings;                     /* kind and cause -> struct finding, owned */
-    struct map unseen;                       /* what could not be looked at, and why */
-    struct node *nodes;                      /* everybody who is asked for its metrics */
+    struct map findings; /* Maps kind and cause to an owned struct finding. */
+    struct map unseen; /* Set of messages that describe the checks that could not run. */
+    struct node *nodes; /* Coordinators and workers whose metrics are fetched. */
     size_t nodes_count, nodes_left;
-    bool is_answered;                        /* nodes_left is 0 */
+    bool is_answered; /* True once nodes_left reaches 0. */
     uint64_t members, workers, pipelines;
-    const char *join;                        /* URL of a coordinator for commands; borrowed from the options */
+    const char *join; /* Coordinator URL to use in suggested commands. Borrowed from the options. */
 };
 
-/* One finding for all who have it for the same cause (NULL: there is nothing to add). `subject` NULL: the cluster has it. */
+/* Records a finding. Subjects with the same kind and cause are merged into one finding. `cause` is optional, and
+ * `subject` is NULL for a cluster-wide problem. */
 static struct finding *found(struct doctor *d, enum finding_kind kind, const char *subject, const char *cause)
 {
     OWNED(text_builder) key = { 0 };
@@ -77,11 +81,11 @@ static void found_count(struct doctor *d, enum finding_kind kind, const char *su
     struct finding *finding = found(d, kind, subject, NULL);
     finding->count += count;
     text_append_format(&cause, "%llu %s%s%s", (unsigned long long)finding->count, unit, finding->count == 1 ? "" : "s",
-                       finding->subjects.count > 1 ? " in all" : "");
+                       finding->subjects.count > 1 ? " in total" : "");
     mem_replace(&finding->cause, text_builder_cstr(&cause));
 }
 
-/* False: it could not be read, which is noted. */
+/* Sends a GET request. On failure, records a skipped check and returns false. */
 static bool ask(struct doctor *d, const char *path, struct client_answer *out)
 {
     char *reason = NULL;
@@ -100,14 +104,15 @@ static bool ask(struct doctor *d, const char *path, struct client_answer *out)
     return exit_code == EXIT_DONE;
 }
 
-/* ---- what each process says of itself ---- */
+/* ---- Disk, certificate and clock checks ---- */
 struct node {
     struct doctor *doctor;
-    char *name;                              /* owned, as the address */
+    char *name; /* Both `name` and `address` are owned. */
     char *address;
-    bool is_missed;                          /* nobody has said yet that it is away */
+    bool is_missed; /* False if the node was already reported as down. */
     uint64_t asked_ms;
-    int64_t clock_low_ms, clock_high_ms;     /* its clock is so far ahead of ours, at least and at most; both 0: not known */
+    /* Lower and upper bound of the node's clock offset from the local clock. Both are 0 if the offset is unknown. */
+    int64_t clock_low_ms, clock_high_ms;
 };
 
 static void add_node(struct doctor *d, const char *kind, const char *id, const char *address, bool is_missed)
@@ -151,7 +156,8 @@ static void look_at_metric(struct node *node, struct text line)
     else if (text_is(series, "perun_cluster_raft_is_damaged") && number > 0) found(node->doctor, FOUND_LOG_DAMAGED, node->name, NULL);
 }
 
-/* The header has whole seconds, and was written between the question and the answer. */
+/* Estimates a node's clock offset from its Date header. The header has a resolution of one second and was generated at
+ * some point during the request. */
 static void look_at_clock(struct node *node, const char *date)
 {
     struct tm parts = { 0 };
@@ -168,8 +174,8 @@ static void on_node_answered(void *arg, const struct http_response *response)
     struct text line, rest = response->body;
     if (response->error != 0 || response->status != 200) {
         OWNED(text_builder) what = { 0 };
-        const char *why = response->refusal != NULL ? response->refusal : response->error != 0 ? err_text(response->error) : "not as perun answers";
-        text_append_format(&what, "disk, certificates and clock of %s: %s is not reached from here (%s)", node->name, node->address, why);
+        const char *why = response->refusal != NULL ? response->refusal : response->error != 0 ? err_text(response->error) : "unexpected HTTP status";
+        text_append_format(&what, "disk, certificate and clock checks for %s: %s is unreachable from this host (%s)", node->name, node->address, why);
         if (node->is_missed) map_put_cstr(&d->unseen, text_builder_cstr(&what), d);
     } else {
         look_at_clock(node, http_response_header(response, "date"));
@@ -210,12 +216,12 @@ static void ask_nodes(struct doctor *d)
                                                                     .on_done = on_node_answered, .arg = node });
         }
         int rc = net_loop_run_until(d->client->loop, &d->is_answered, timeout_ms + 5000);
-        INVARIANT(rc == 0);                  /* each call has its own, shorter deadline */
+        INVARIANT(rc == 0); /* Each request has its own, shorter timeout. */
     }
     compare_clocks(d);
 }
 
-/* ---- coordinators ---- */
+/* ---- Coordinator checks ---- */
 static void look_at_member(struct doctor *d, const struct json *m, const char *version)
 {
     char id[24], cause[64];
@@ -264,7 +270,7 @@ static bool is_loopback(const char *address)
     return strncmp(url.host, "127.", 4) == 0 || strcmp(url.host, "::1") == 0 || strcmp(url.host, "localhost") == 0;
 }
 
-/* Asks again without a key. */
+/* Checks whether an API that is exposed to other hosts accepts a request without an API key. */
 static void look_at_keys(struct doctor *d, const struct json *members)
 {
     const char *address = NULL;
@@ -279,17 +285,17 @@ static void look_at_keys(struct doctor *d, const struct json *members)
     if (exit_code == EXIT_DONE && answer.status == 200) found(d, FOUND_OPEN_API, NULL, address == NULL ? d->join : address);
 }
 
-/* ---- workers ---- */
+/* ---- Worker checks ---- */
 struct workers {
     struct doctor *doctor;
-    const char *version;                     /* of the leader, or NULL */
-    const struct json *losses;               /* events of the history, the oldest first */
-    uint64_t ready, room;                    /* room: of all that are ready */
-    uint64_t most, most_room;                /* of the one that runs the most */
+    const char *version; /* The leader's software version, or NULL. */
+    const struct json *losses; /* The worker_lost history events, oldest first. */
+    uint64_t ready, room; /* Number of ready workers, and how many more pipelines they can run in total. */
+    uint64_t most, most_room; /* Pipeline count and free capacity of the worker with the most pipelines. */
     char most_id[LIMIT_NAME_BYTES_MAX + 1];
 };
 
-/* In the words of the history, as long as that has it. */
+/* Returns the reason in the worker's latest worker_lost event, or `reason` if the history has no such event. */
 static const char *why_lost(const struct workers *workers, const char *id, const char *why)
 {
     for (const struct json *loss = json_first(workers->losses); loss != NULL; loss = json_next(loss))
@@ -340,7 +346,7 @@ static void look_at_workers(struct doctor *d, const char *version)
     if (workers.ready > 1 && workers.most > elsewhere) found_count(d, FOUND_NO_ROOM, workers.most_id, workers.most - elsewhere, "pipeline");
 }
 
-/* ---- pipelines ---- */
+/* ---- Pipeline checks ---- */
 static void look_at_pipeline(struct doctor *d, const char *group, const struct json *p)
 {
     OWNED(text_builder) name = { 0 };
@@ -387,8 +393,9 @@ static void look_at_counts(struct doctor *d)
     }
 }
 
-/* ---- telling ---- */
-/* With the first subject in the place of {}, and there "ovens/hot" are two arguments; of the cluster it is the coordinator that was asked. */
+/* ---- Output ---- */
+/* Appends the suggested fix and expands its placeholder. {} becomes the first subject, or the coordinator URL for a
+ * cluster-wide finding. A pipeline is written as two arguments, GROUP PIPELINE. */
 static void append_mend(struct text_builder *out, const struct doctor *d, const struct finding *finding)
 {
     size_t position = 0;
@@ -419,8 +426,8 @@ static void print_finding(const struct doctor *d, const struct finding *finding)
     append_mend(&mend, d, finding);
     printf("%-8s  %s%s%s", level_names[text->level], text_builder_cstr(&who), count == 0 ? "" : ": ", text->what);
     printf(finding->cause == NULL ? "\n" : ": %s\n", finding->cause);
-    printf("   users  %s\n    mend  %s\n", text->users, text_builder_cstr(&mend));
-    if (text->alert[0] != '\0') printf("    more  %s in docs/runbooks.md\n", text->alert);
+    printf("  impact  %s\n     fix  %s\n", text->users, text_builder_cstr(&mend));
+    if (text->alert[0] != '\0') printf("     see  %s in docs/operations/runbooks.md\n", text->alert);
     putchar('\n');
 }
 
@@ -429,8 +436,8 @@ static void print_findings(const struct doctor *d, const size_t *counts)
     for (enum level level = CRITICAL; level < LEVELS; level++)
         MAP_EACH(entry, &d->findings)
             if (((struct finding *)entry->value)->text->level == level) print_finding(d, entry->value);
-    MAP_EACH(entry, &d->unseen) printf("not seen  %s\n", entry->key);
-    if (d->findings.count == 0) printf("nothing to mend");
+    MAP_EACH(entry, &d->unseen) printf("skipped   %s\n", entry->key);
+    if (d->findings.count == 0) printf("no problems found");
     else printf("critical %zu, warning %zu, info %zu", counts[CRITICAL], counts[WARNING], counts[INFO]);
     printf(" (coordinators %llu, workers %llu, pipelines %llu)\n", (unsigned long long)d->members, (unsigned long long)d->workers,
            (unsigned long long)d->pipelines);
@@ -514,8 +521,9 @@ static int work(struct client *client, char *const *arguments)
 
 int cmd_doctor(int argc, char **argv)
 {
-    static const struct client_command command = { .name = "doctor", .usage = "no argument is taken", .work = work };
+    static const struct client_command command = { .name = "doctor", .usage = "this command takes no arguments", .work = work };
     struct doctor doctor = { 0 };
     int exit_code = client_run(&command, &doctor, argc, argv);
-    return exit_code == EXIT_DONE || doctor.has_looked ? exit_code : EXIT_USAGE;       /* nobody may take "not looked" for "nothing found" */
+    /* Use a distinct exit code if the checks could not run, so that scripts do not mistake this for a result. */
+    return exit_code == EXIT_DONE || doctor.has_looked ? exit_code : EXIT_USAGE;
 }

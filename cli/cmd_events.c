@@ -1,4 +1,4 @@
-/* perun events: the history of the cluster, and with --follow the live stream behind it. */
+/* Implements `perun events`, which prints the cluster history and, with --follow, streams new events. */
 
 #include "cli/event_stream.h"
 #include "cli/history.h"
@@ -12,14 +12,15 @@ struct events_options {
     bool follow;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct events_options, since, "since", U64, "0", "only events behind this index")
-    OPTION_ROW(struct events_options, last, "last", U64, "10000", "only the newest so many; the history holds 10000")
-    OPTION_ROW(struct events_options, follow, "follow", BOOL, "false", "go on with new events until interrupted")
+    OPTION_ROW(struct events_options, since, "since", U64, "0", "show only events after this index")
+    OPTION_ROW(struct events_options, last, "last", U64, "10000", "show only the N most recent events (the history holds up to 10000)")
+    OPTION_ROW(struct events_options, follow, "follow", BOOL, "false", "keep printing new events until interrupted")
 };
 
 struct printer {
     const struct client *client;
-    char **kept;                         /* the newest lines, a ring: more than one answer has; NULL: each is printed at once */
+    /* Ring buffer of the newest lines, used when --last exceeds one page. If NULL, lines are printed immediately. */
+    char **kept;
     uint64_t kept_max;
     uint64_t count;
 };
@@ -61,12 +62,12 @@ static void skip_event(void *arg, const struct json *e)
     (void)e;
 }
 
-/* The newest `last` events behind *since, which is the newest then. */
+/* Prints the newest `last` events after index *since, and advances *since to the newest index. */
 static int print_history(struct client *client, uint64_t *since, uint64_t last)
 {
     struct printer printer = { .client = client };
     if (last == 0) return history_each(client, since, 1, NULL, skip_event, NULL);
-    if (last >= LIMIT_HISTORY_EVENTS_MAX) last = 0;              /* there are no more */
+    if (last >= LIMIT_HISTORY_EVENTS_MAX) last = 0; /* The limit covers the whole history, so read everything. */
     if (last > LIMIT_PAGE_MAX) {
         printer.kept_max = last;
         printer.kept = mem_zalloc_array(printer.kept_max, sizeof *printer.kept);
@@ -84,8 +85,10 @@ static int print_history(struct client *client, uint64_t *since, uint64_t last)
 struct follower {
     struct printer printer;
     bool has_ended;
-    uint64_t since;                      /* the last id: it stands with the last of the events that one change brought */
-    uint64_t printed, again;             /* events behind it; how many of them come once more */
+    /* Index to resume from. If one change produces several events, only the last event carries an id. */
+    uint64_t since;
+    /* Number of events printed after `since`, and number of duplicates to skip after a reconnect. */
+    uint64_t printed, again;
 };
 
 static void on_event(void *arg, struct stream_event *event)
@@ -102,7 +105,7 @@ static void on_end(void *arg)
     ((struct follower *)arg)->has_ended = true;
 }
 
-/* Follows until interrupted; a broken stream resumes at the next server behind the last event seen. */
+/* Streams events until interrupted. If the stream breaks, resumes on the next server after the last event received. */
 static int follow(struct client *client, uint64_t since)
 {
     struct follower follower = { .printer = { .client = client }, .since = since };
@@ -119,7 +122,7 @@ static int follow(struct client *client, uint64_t since)
         client->server_at = (client->server_at + 1) % client->options->servers.count;
     }
     if (stream.status != 0) event_stream_print_refusal(&stream, client);
-    else fprintf(stderr, "perun: no coordinator streams events any more\n");
+    else fprintf(stderr, "perun: the event stream ended and no coordinator is reachable\n");
     int exit_code = stream.status != 0 ? EXIT_FAILED : EXIT_NO_COORDINATOR;
     event_stream_close(&stream, client);
     return exit_code;
@@ -137,6 +140,6 @@ static int work(struct client *client, char *const *arguments)
 int cmd_events(int argc, char **argv)
 {
     static const struct client_command command = { .name = "events", .rows = option_rows, .rows_count = ARRAY_COUNT(option_rows),
-                                                   .usage = "no argument is taken", .work = work };
+                                                   .usage = "this command takes no arguments", .work = work };
     return client_run(&command, &(struct events_options){ 0 }, argc, argv);
 }

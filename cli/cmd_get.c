@@ -1,14 +1,15 @@
-/* perun get KIND: lists, always whole. Each kind is one row of a table: where it is read and which columns it shows. */
+/* Implements `perun get`, which lists all objects of one kind. The `kinds` table defines the API path and the columns
+ * for each kind. */
 
 #include "cli/history.h"
 #include "cli/table.h"
 
 struct kind {
     const char *name;
-    const char *path;                        /* behind the prefix */
-    const char *key;                         /* of the list in the answer; NULL: the answer is one object */
+    const char *path; /* Relative to the API prefix. */
+    const char *key; /* Name of the array in the response, or NULL if the response is a single object. */
     const char *header;
-    const char *fields;                      /* of an item, separated by "|" */
+    const char *fields; /* The JSON field for each column, separated by "|". */
     enum { WHOLE, PAGED, HISTORY } reading;
 };
 
@@ -20,11 +21,11 @@ static const struct kind kinds[] = {
     { "migrations", "/migrations", "migrations", "GROUP|PIPELINE|FROM|TO|STATUS|REASON|MS|STARTED|ID",
       "group_name|pipeline_name|source_worker|target_worker|status|reason|elapsed_ms|created_at|id", PAGED },
     { "members", "/members", "members", "NODE|ROLE|LEADER|STATUS|LAG|ADDRESS", "node_id|role|is_leader|status|lag|address", WHOLE },
-    { "events", "/events", "events", "INDEX|AT|KIND|SUBJECT|WHY|ACTOR|NODE", "index|at|kind|subject|why|actor|node", HISTORY },
+    { "events", "/events", "events", "INDEX|TIME|KIND|SUBJECT|REASON|ACTOR|NODE", "index|at|kind|subject|why|actor|node", HISTORY },
     { "scaling", "/scaling", NULL, "ACTION|CURRENT|TARGET|REASON", "action|current_workers|target_workers|reason", WHOLE },
 };
 
-/* One field of an item as text for a cell. */
+/* Formats one field of `item` and adds it as a table cell. */
 static void add_cell(struct table *table, const struct json *item, struct text field)
 {
     char name[64];
@@ -42,8 +43,8 @@ static void add_cell(struct table *table, const struct json *item, struct text f
 
 struct printing {
     const struct kind *kind;
-    struct table table;                      /* for people */
-    struct text_builder json;                /* for programs */
+    struct table table; /* Used for -o table. */
+    struct text_builder json; /* Used for -o json. */
     struct json_writer writer;
     uint64_t count;
 };
@@ -89,7 +90,7 @@ static int each(struct client *client, const struct kind *kind, void (*visit)(vo
     return kind->reading == HISTORY ? history_each(client, &since, 0, NULL, visit, arg) : client_each(client, kind->path, kind->key, visit, arg);
 }
 
-/* As one answer with all pages in it. */
+/* Merges all pages of a list and prints them as one JSON object. */
 static int print_json_list(struct client *client, const struct kind *kind)
 {
     struct printing printing = { .kind = kind };
@@ -142,11 +143,11 @@ static void add_standby(struct table *table, const struct json *standby)
 {
     const char *worker = json_text_or(standby, "worker_id", NULL);
     if (!json_is(standby, JSON_OBJECT)) table_cell(table, "-");
-    else if (worker == NULL) table_cell(table, "none: %s", json_text_or(standby, "reason", "not chosen yet"));
+    else if (worker == NULL) table_cell(table, "none: %s", json_text_or(standby, "reason", "not assigned yet"));
     else table_cell(table, "%s %s", worker, json_bool_or(standby, "in_sync", false) ? "in sync" : "copying");
 }
 
-/* Every instance of every group, from the topology. */
+/* Lists the pipeline instances of all groups, using the /topology endpoint. */
 static int get_pipelines(struct client *client)
 {
     OWNED(client_answer) answer = { 0 };
@@ -171,7 +172,7 @@ static int get_pipelines(struct client *client)
     return EXIT_DONE;
 }
 
-/* "worker" means the workers. */
+/* Returns true if `name` is `kind` or its singular form, such as "worker" for "workers". */
 static bool is_kind(const char *kind, const char *name)
 {
     size_t length = strlen(name);
@@ -184,13 +185,13 @@ static int get_kind(struct client *client, char *const *arguments)
     if (is_kind("pipelines", name)) return get_pipelines(client);
     for (size_t i = 0; i < ARRAY_COUNT(kinds); i++)
         if (is_kind(kinds[i].name, name)) return get_list(client, &kinds[i]);
-    return command_usage("get", "no kind '%s': workers, groups, pipelines, connectors, migrations, members, events or scaling", name);
+    return command_usage("get", "unknown kind '%s'; expected workers, groups, pipelines, connectors, migrations, members, events or scaling", name);
 }
 
 int cmd_get(int argc, char **argv)
 {
     static const struct client_command command = { .name = "get", .arguments_count = 1,
-                                                   .usage = "name one kind: workers, groups, pipelines, connectors, migrations, members, events or scaling",
+                                                   .usage = "expected one of: workers, groups, pipelines, connectors, migrations, members, events or scaling",
                                                    .work = get_kind };
     return client_run(&command, &(struct client_options){ 0 }, argc, argv);
 }

@@ -1,4 +1,4 @@
-/* perun members: the coordinators of the group; perun leader: which of them leads. */
+/* Implements `perun members`, which manages Raft cluster membership, and `perun leader`, which transfers leadership. */
 #include <stdio.h>
 #include <string.h>
 
@@ -11,11 +11,11 @@ struct members_options {
     bool force, spare;
 };
 static const struct option add_rows[] = {
-    OPTION_ROW(struct members_options, node_id, "node-id", U64, "0", "its --raft-node-id; 0: a free one")
-    OPTION_ROW(struct members_options, spare, "spare", BOOL, "false", "it copies everything and votes only when it is promoted")
+    OPTION_ROW(struct members_options, node_id, "node-id", U64, "0", "--raft-node-id of the new coordinator; 0 selects an unused id")
+    OPTION_ROW(struct members_options, spare, "spare", BOOL, "false", "add a non-voting member that replicates the log and can be promoted later")
 };
 static const struct option remove_rows[] = {
-    OPTION_ROW(struct members_options, force, "force", BOOL, "false", "though the rest has no healthy majority")
+    OPTION_ROW(struct members_options, force, "force", BOOL, "false", "remove the member even if the remaining coordinators have no healthy majority")
 };
 
 static int add(struct client *client, char *const *arguments)
@@ -33,12 +33,12 @@ static int add(struct client *client, char *const *arguments)
     if (exit_code != EXIT_DONE) return exit_code;
     unsigned node = (unsigned)json_u64_or(answer.json, "node_id", 0);
     if (client_is_json_output(client)) client_print_body(&answer);
-    else printf("member %u: joins when it is there, started with --raft-join --raft-node-id %u; it votes when it %s\n", node, node,
+    else printf("member %u: added. Start it with --raft-join --raft-node-id %u. It becomes a voter when it %s\n", node, node,
                 options->spare ? "is promoted" : "has caught up");
     return EXIT_DONE;
 }
 
-/* `behind`: what follows the member in the path. */
+/* Sends a request to /members/NODE followed by `suffix`, and prints `success_message` if it succeeds. */
 static int change(struct client *client, enum http_method method, const char *node, const char *behind, const char *done)
 {
     OWNED(text_builder) path = { 0 };
@@ -55,30 +55,30 @@ static int change(struct client *client, enum http_method method, const char *no
 
 static int promote(struct client *client, char *const *arguments)
 {
-    return change(client, HTTP_POST, arguments[0], "/promote", "votes from when it has caught up");
+    return change(client, HTTP_POST, arguments[0], "/promote", "becomes a voter when it has caught up");
 }
 
 static int drop(struct client *client, char *const *arguments)
 {
     bool is_forced = container_of(client->options, struct members_options, client)->force;
-    return change(client, HTTP_DELETE, arguments[0], is_forced ? "?force=true" : "", "removed, stop its process");
+    return change(client, HTTP_DELETE, arguments[0], is_forced ? "?force=true" : "", "removed; stop its process now");
 }
 
 int cmd_members(int argc, char **argv)
 {
     static const struct client_command adding = { .name = "members add", .rows = add_rows, .rows_count = ARRAY_COUNT(add_rows), .arguments_count = 1,
-                                                  .usage = "name its URL: perun members add http://c4:9100", .work = add };
+                                                  .usage = "expected a coordinator URL, for example: perun members add http://c4:9100", .work = add };
     static const struct client_command removing = { .name = "members remove", .rows = remove_rows, .rows_count = ARRAY_COUNT(remove_rows),
-                                                    .arguments_count = 1, .usage = "name its number: perun members remove 4", .work = drop };
+                                                    .arguments_count = 1, .usage = "expected a node id, for example: perun members remove 4", .work = drop };
     static const struct client_command promoting = { .name = "members promote",
-                                                     .arguments_count = 1, .usage = "name its number: perun members promote 4", .work = promote };
+                                                     .arguments_count = 1, .usage = "expected a node id, for example: perun members promote 4", .work = promote };
     static char kind[] = "members";
     if (command_words_help("members", argc, argv)) return EXIT_DONE;
     bool has_word = argc > 0 && argv[0][0] != '-';
     if (has_word && strcmp(argv[0], "add") == 0) return client_run(&adding, &(struct members_options){ 0 }, argc - 1, argv + 1);
     if (has_word && strcmp(argv[0], "remove") == 0) return client_run(&removing, &(struct members_options){ 0 }, argc - 1, argv + 1);
     if (has_word && strcmp(argv[0], "promote") == 0) return client_run(&promoting, &(struct members_options){ 0 }, argc - 1, argv + 1);
-    if (has_word && strcmp(argv[0], "list") != 0) return command_usage("members", "list, add URL, promote NODE or remove NODE, not '%s'", argv[0]);
+    if (has_word && strcmp(argv[0], "list") != 0) return command_usage("members", "unknown subcommand '%s'; expected list, add URL, promote NODE or remove NODE", argv[0]);
     char *listing[64] = { kind };
     int count = 1;
     for (int i = has_word; i < argc && count < 64; i++) listing[count++] = argv[i];
@@ -91,18 +91,18 @@ static int transfer(struct client *client, char *const *arguments)
     OWNED(client_answer) answer = { 0 };
     uint64_t node = 0;
     bool is_number = arguments[1] == NULL || text_parse_u64(text_of(arguments[1]), UINT32_MAX, &node) == 0;
-    if (strcmp(arguments[0], "transfer") != 0 || !is_number) return command_usage("leader", "transfer, or transfer and the number of a coordinator");
+    if (strcmp(arguments[0], "transfer") != 0 || !is_number) return command_usage("leader", "expected 'transfer', optionally followed by a node id");
     text_append_format(&body, "{\"node_id\":%s}", arguments[1] == NULL ? "null" : arguments[1]);
     int exit_code = client_do(client, HTTP_POST, "/leader", text_builder_cstr(&body), &answer);
     if (exit_code != EXIT_DONE) return exit_code;
     if (client_is_json_output(client)) client_print_body(&answer);
-    else printf("member %u leads\n", (unsigned)json_u64_or(answer.json, "leader_id", 0));
+    else printf("member %u is now the leader\n", (unsigned)json_u64_or(answer.json, "leader_id", 0));
     return EXIT_DONE;
 }
 
 int cmd_leader(int argc, char **argv)
 {
     static const struct client_command command = { .name = "leader", .arguments_count = 2, .optional_count = 1,
-                                                   .usage = "transfer, or transfer and the number of a coordinator", .work = transfer };
+                                                   .usage = "expected 'transfer', optionally followed by a node id", .work = transfer };
     return client_run(&command, &(struct client_options){ 0 }, argc, argv);
 }

@@ -1,4 +1,5 @@
-/* perun drain, migrate and rebalance: moves, followed to their end. perun release: back from quarantine. */
+/* Implements `perun drain`, `perun migrate` and `perun rebalance`, which start migrations and wait for them to finish.
+ * Also implements `perun release`, which takes a pipeline out of quarantine. */
 
 #include "cli/moves.h"
 #include "common/base/mem.h"
@@ -10,11 +11,11 @@ struct drain_options {
     char *to;
 };
 static const struct option drain_rows[] = {
-    OPTION_ROW(struct drain_options, timeout_secs, "timeout-secs", F64, "60", "give the attempt up after this time")
-    OPTION_ROW(struct drain_options, undo, "undo", BOOL, "false", "make the worker ready again")
+    OPTION_ROW(struct drain_options, timeout_secs, "timeout-secs", F64, "60", "stop trying to drain the worker after this many seconds")
+    OPTION_ROW(struct drain_options, undo, "undo", BOOL, "false", "return a drained worker to service")
 };
 static const struct option migrate_rows[] = {
-    OPTION_ROW(struct drain_options, to, "to", TEXT, NULL, "worker that gets the pipeline")
+    OPTION_ROW(struct drain_options, to, "to", TEXT, NULL, "worker to migrate the pipeline to")
 };
 static int drain(struct client *client, char *const *arguments)
 {
@@ -40,7 +41,7 @@ static int drain(struct client *client, char *const *arguments)
 static int migrate(struct client *client, char *const *arguments)
 {
     const char *to = container_of(client->options, struct drain_options, client)->to;
-    if (to == NULL) return command_usage("migrate", "name the target with --to WORKER");
+    if (to == NULL) return command_usage("migrate", "specify the target worker with --to WORKER");
     OWNED(text_builder) path = { 0 }, body = { 0 };
     struct json_writer w = json_writer_of(&body);
     OWNED(client_answer) answer = { 0 };
@@ -85,7 +86,7 @@ static int rebalance(struct client *client, char *const *arguments)
         if (json_as_text(id, &text) == 0) list[count++] = text.data;
     }
     if (client_is_json_output(client)) client_print_body(&answer);
-    else printf("%zu moves\n", count);
+    else printf("%zu migrations\n", count);
     exit_code = moves_follow(client, list, count);
     free(list);
     return exit_code;
@@ -94,27 +95,27 @@ static int rebalance(struct client *client, char *const *arguments)
 int cmd_drain(int argc, char **argv)
 {
     static const struct client_command command = { .name = "drain", .rows = drain_rows, .rows_count = ARRAY_COUNT(drain_rows), .arguments_count = 1,
-                                                   .usage = "name one worker", .work = drain };
+                                                   .usage = "expected one worker id", .work = drain };
     return client_run(&command, &(struct drain_options){ 0 }, argc, argv);
 }
 
 int cmd_migrate(int argc, char **argv)
 {
     static const struct client_command command = { .name = "migrate", .rows = migrate_rows, .rows_count = ARRAY_COUNT(migrate_rows), .arguments_count = 2,
-                                                   .usage = "name a group and one of its pipelines", .work = migrate };
+                                                   .usage = "expected a group name and a pipeline name", .work = migrate };
     return client_run(&command, &(struct drain_options){ 0 }, argc, argv);
 }
 
 int cmd_release(int argc, char **argv)
 {
     static const struct client_command command = { .name = "release", .arguments_count = 2,
-                                                   .usage = "name a group and one of its pipelines", .work = release };
+                                                   .usage = "expected a group name and a pipeline name", .work = release };
     return client_run(&command, &(struct drain_options){ 0 }, argc, argv);
 }
 
 int cmd_rebalance(int argc, char **argv)
 {
     static const struct client_command command = { .name = "rebalance", .arguments_count = 0,
-                                                   .usage = "no argument is taken", .work = rebalance };
+                                                   .usage = "this command takes no arguments", .work = rebalance };
     return client_run(&command, &(struct drain_options){ 0 }, argc, argv);
 }

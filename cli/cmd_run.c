@@ -1,4 +1,5 @@
-/* perun run: one program against its brokers, without any cluster: the pipeline host alone on a loop. */
+/* Implements `perun run`, which runs one program against its brokers without a cluster. It runs only the pipeline host
+ * on an event loop. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -25,13 +26,13 @@ struct run {
     struct net_loop *loop;
     struct host *host;
     char pipeline_id[RNG_UUID_BYTES];
-    bool keeps_session;                  /* a connector names its client: it wants to find its session again */
+    bool keeps_session; /* A connector sets client_id, so the MQTT session must persist for the next run. */
     bool has_run;
     bool is_stopping;
     int exit_code;
 };
 
-/* ---- stopping: pipeline, host, loop, one after the other ------------------------------------------------------------------ */
+/* ---- Shutdown: stop the pipeline, then the host, then the event loop ---- */
 static void run_stop(struct run *run, int exit_code)
 {
     run->is_stopping = true;
@@ -50,18 +51,19 @@ static void on_state(void *self, const struct run_report *report, bool needs_con
     if (report->state == RUN_STOPPED) host_close(run->host, on_host_closed, run);
     run->has_run |= report->state == RUN_RUNNING;
     if (report->state != RUN_FAILED || run->has_run || run->is_stopping) return;
-    (void)fprintf(stderr, "perun run: %s\n", report->error);      /* somebody has to mend something: waiting does not help */
+    /* A failure at startup needs a fix from the user, so exit instead of retrying. */
+    (void)fprintf(stderr, "perun run: %s\n", report->error);
     run_stop(run, EXIT_FAILED);
 }
 static void on_signal(void *arg, int signal_number)
 {
     struct run *run = arg;
     (void)signal_number;
-    if (run->is_stopping) _exit(EXIT_FAILED);             /* the second one: at once */
+    if (run->is_stopping) _exit(EXIT_FAILED); /* Exit immediately on the second signal. */
     run_stop(run, EXIT_DONE);
 }
 
-/* ---- running ------------------------------------------------------------------------------------------------------------- */
+/* ---- Startup ---- */
 static int run_start(struct run *run, const struct run_options *given, const struct program_file *file)
 {
     struct host_options options = { .worker_id = "run", .workdir = given->workdir, .secrets_dir = given->secrets_dir, .link = HOST_LINK_STANDALONE,
@@ -74,8 +76,8 @@ static int run_start(struct run *run, const struct run_options *given, const str
 static int configure_log(const struct run_options *options)
 {
     struct log_options log = { .node = "run", .fd = STDERR_FILENO };
-    if (!log_format_parse(options->log_format, &log.format)) return command_usage("run", "--log-format is text or json");
-    if (!log_level_parse(options->log_level, &log.level)) return command_usage("run", "--log-level is error, warn, info or debug");
+    if (!log_format_parse(options->log_format, &log.format)) return command_usage("run", "--log-format must be text or json");
+    if (!log_level_parse(options->log_level, &log.level)) return command_usage("run", "--log-level must be error, warn, info or debug");
     log_configure(&log);
     return EXIT_DONE;
 }
@@ -89,7 +91,7 @@ static int run_program(const struct program_file *file, const struct run_options
         for (uint32_t k = 0; k < file->program->connectors[i].params_count; k++)
             run.keeps_session |= text_is(file->program->connectors[i].params[k].name, "client_id");
     if (net_loop_open(&run.loop, &(struct net_loop_options){ 0 }) != 0 || run_start(&run, options, file) != 0) {
-        fprintf(stderr, "perun run: cannot start\n");
+        fprintf(stderr, "perun run: cannot start the pipeline\n");
         return EXIT_FAILED;
     }
     net_loop_on_signal(run.loop, on_signal, &run);
@@ -115,7 +117,7 @@ static int run(const struct run_options *options)
     else if (!program_file_load(&file, options->file, &vpl, &pipeline)) return EXIT_FAILED;
     program_file_print(&file);
     if (file.pipeline != NULL && !has_source(file.program)) {
-        puts("No stream has a source, so there is nothing to wait for. Add .from(connector, topic: \"...\"), or try the program with"
+        puts("No stream has a source, so the program would receive no events. Add .from(connector, topic: \"...\"), or test the program with"
              " perun simulate.");
         exit_code = EXIT_DONE;
     } else if (file.pipeline != NULL) {
@@ -129,8 +131,8 @@ int cmd_run(int argc, char **argv)
     OWNED(option_rest) rest = { 0 };
     int exit_code = EXIT_DONE;
     if (!command_options("run", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code)) return exit_code;
-    if (rest.positional_count > 0) exit_code = command_usage("run", "no argument '%s' is taken", rest.positional[0]);
-    else if ((options.file == NULL) == (options.text == NULL)) exit_code = command_usage("run", "give either --file or --text");
+    if (rest.positional_count > 0) exit_code = command_usage("run", "unexpected argument '%s'", rest.positional[0]);
+    else if ((options.file == NULL) == (options.text == NULL)) exit_code = command_usage("run", "specify exactly one of --file and --text");
     else if ((exit_code = configure_log(&options)) == EXIT_DONE) exit_code = run(&options);
     options_free(option_rows, ARRAY_COUNT(option_rows), &options);
     return exit_code;

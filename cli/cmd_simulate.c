@@ -1,4 +1,5 @@
-/* perun simulate: replays lines of events through a program on a virtual clock; opens no connection and no sink. */
+/* Implements `perun simulate`, which replays a file of events through a program on a virtual clock. It opens no
+ * connections or sinks. */
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
@@ -24,7 +25,7 @@
 #include "worker/engine/explanation.h"
 
 
-#define PROGRESS_EVENTS 1024u            /* between two looks at the clock */
+#define PROGRESS_EVENTS 1024u /* Number of events between progress bar updates. */
 #define BAD_LINES_SHOWN 20u
 
 struct simulate_options {
@@ -40,22 +41,22 @@ static const struct option option_rows[] = {
 #undef X
 };
 
-struct unused {                          /* events that came to nothing */
+struct unused { /* Counts the events that were discarded for one cause (rejected, unrouted or late). */
     uint64_t count;
-    uint64_t first;                      /* its number */
+    uint64_t first; /* Position of the first such event in the input. */
     struct text_builder reason;
 };
 
 struct simulation {
     const struct simulate_options *options;
-    const char *command;                 /* for messages */
-    const struct json *checkpoint;       /* as in struct simulated */
+    const char *command; /* Command name to use in error messages. */
+    const struct json *checkpoint; /* State of a deployed pipeline to start from, or NULL. */
     struct program_file file;
     struct pipeline_options pipeline;
     struct lines lines;
     struct progress progress;
     int64_t start_ms;
-    uint64_t bad_lines;                  /* of the events: not to be read */
+    uint64_t bad_lines; /* Number of input lines that could not be parsed. */
     uint64_t now_ms;
     uint64_t events;
     uint64_t outputs;
@@ -63,17 +64,19 @@ struct simulation {
     struct unused unrouted;
     struct unused late;
     struct missing_fields missing;
-    struct explanation explanation;      /* of the current event, with -v */
-    int write_errno;                     /* why standard output failed, 0: it did not */
-    struct simulation **speaker;         /* whose outputs those of its pipeline are: what the pipeline knows of us */
-    struct simulation *follower;         /* has the same inputs and shows nothing; NULL: there is none */
+    struct explanation explanation; /* Explains the outcome of the current event. Used with -v. */
+    int write_errno; /* errno of a failed write to stdout, or 0. */
+    /* Callback argument of the pipeline. The extra indirection lets a takeover redirect the callbacks to another
+     * simulation. */
+    struct simulation **speaker;
+    struct simulation *follower; /* Second simulation that processes the same inputs silently, or NULL. */
     bool is_follower;
-    struct bytes_buffer caused;          /* what came out since both were compared */
-    bool has_parted;                     /* they did not agree */
-    bool has_caller;                     /* another command, which wants no figures */
+    struct bytes_buffer caused; /* Outputs and outcomes since the primary and the standby were last compared. */
+    bool has_parted; /* The primary and the standby produced different outputs or state. */
+    bool has_caller; /* Called by `perun test` or `perun why`, which print no statistics. */
 };
 
-/* ---- signals: the first one ends the input, a second one the process ---- */
+/* ---- Signals: the first signal stops reading input, and the second terminates the process ---- */
 static volatile sig_atomic_t is_interrupted;
 
 static void on_signal(int signal_number)
@@ -87,10 +90,10 @@ static void catch_signals(void)
     struct sigaction action = { .sa_handler = on_signal, .sa_flags = (int)SA_RESETHAND };
     sigaction(SIGINT, &action, NULL);
     sigaction(SIGTERM, &action, NULL);
-    signal(SIGPIPE, SIG_IGN);                               /* a reader that leaves is an error of writing */
+    signal(SIGPIPE, SIG_IGN); /* Report a closed pipe as a write error. */
 }
 
-/* ---- outputs ---- */
+/* ---- Outputs ---- */
 static void print_output(const struct simulation *s, struct text topic, struct bytes payload)
 {
     if (s->options->is_quiet) return;
@@ -144,45 +147,44 @@ static void on_reason(void *self, const struct pipeline_reason *reason)
     if (!s->is_follower) explanation_add_reason(&s->explanation, reason);
 }
 
-/* ---- the clock ---- */
+/* ---- Virtual clock and state ---- */
 static void advance(struct simulation *s, int64_t to_ms)
 {
     if (to_ms <= (int64_t)s->now_ms) return;
     s->now_ms = (uint64_t)to_ms;
     pipeline_advance(s->file.pipeline, s->now_ms);
-    explanation_clear(&s->explanation);                     /* what time has caused is of no event */
+    explanation_clear(&s->explanation); /* Do not attribute timer outputs to the next event. */
     pipeline_batch_end(s->file.pipeline);
 }
 
-/* The next pipeline knows nothing but the bytes that the last one left. */
+/* Creates a new pipeline and loads the serialized `state` into it. */
 static void begin_from(struct simulation *s, const struct bytes_buffer *state)
 {
     struct text_builder forgotten = { 0 };
     OWNED(diag_list) why = { 0 };
     s->pipeline.self = s->speaker;
     int rc = pipeline_create(&s->file.pipeline, s->file.program, &s->pipeline, &why);
-    INVARIANT(rc == 0);                                     /* as before */
+    INVARIANT(rc == 0); /* Creating a pipeline from this program has already succeeded once. */
     rc = pipeline_read_state(s->file.pipeline, bytes_buffer_view(state), &forgotten);
     INVARIANT(rc == 0 && forgotten.length == 0);
 }
 
-/* A checkpoint of the API. */
-/* `name`: where it is from. */
+/* Loads the state from a response of the checkpoint API. `name` identifies the checkpoint in error messages. */
 static int begin_with(struct simulation *s, const struct json *checkpoint, const char *name)
 {
     OWNED(bytes_buffer) state = { 0 };
     OWNED(text_builder) forgotten = { 0 };
     struct text encoded;
     if (json_as_text(json_get(json_get(checkpoint, "checkpoint"), "state"), &encoded) != 0 || base64_read(encoded, &state) != 0) {
-        fprintf(stderr, "perun %s: %s is no checkpoint: the answer to POST /api/v1/cluster/pipelines/GROUP/PIPELINE/checkpoint is one\n", s->command, name);
+        fprintf(stderr, "perun %s: %s is not a checkpoint; create one with POST /api/v1/cluster/pipelines/GROUP/PIPELINE/checkpoint\n", s->command, name);
         return EXIT_FAILED;
     }
     if (pipeline_read_state(s->file.pipeline, bytes_buffer_view(&state), &forgotten) != 0) {
-        fprintf(stderr, "perun %s: %s: %s is damaged, or of another version of perun\n", s->command, name, s->checkpoint == NULL ? "it" : "its checkpoint");
+        fprintf(stderr, "perun %s: %s: %s is corrupt or was written by a different version of perun\n", s->command, name, s->checkpoint == NULL ? "the file" : "the checkpoint");
         return EXIT_FAILED;
     }
     if (forgotten.length > 0)
-        fprintf(stderr, "perun %s: begins anew, since the checkpoint is of another program: %s\n", s->command, text_builder_cstr(&forgotten));
+        fprintf(stderr, "perun %s: state was reset because the checkpoint is from a different program: %s\n", s->command, text_builder_cstr(&forgotten));
     return EXIT_DONE;
 }
 
@@ -198,14 +200,14 @@ static int begin_with_file(struct simulation *s, const char *path)
     return exit_code;
 }
 
-/* ---- the follower: a second engine does the same, and must agree with the first one ---- */
+/* ---- Standby: a second engine processes the same inputs and must match the primary ---- */
 static void follow(struct simulation *s, struct simulation *follower)
 {
     OWNED(bytes_buffer) state = { 0 };
     *follower->speaker = follower;
     follower->file.program = s->file.program;
     follower->pipeline = s->pipeline;
-    follower->pipeline.seed++;                              /* nothing may depend on it */
+    follower->pipeline.seed++; /* Use a different seed to verify that results do not depend on it. */
     follower->start_ms = s->start_ms;
     follower->now_ms = s->now_ms;
     pipeline_write_state(s->file.pipeline, &state);
@@ -221,7 +223,8 @@ static void unfollow(struct simulation *s)
     bytes_buffer_free(&s->caused);
 }
 
-/* The first one is gone. Who followed takes its place, and hands its own to `follower`, who has no pipeline then. */
+/* Promotes the standby's pipeline after the primary's pipeline was freed, and swaps their callback arguments. The
+ * caller must then create a new pipeline for `standby`. */
 static void take_over(struct simulation *s, struct simulation *follower)
 {
     struct simulation **speaker = s->speaker;
@@ -248,8 +251,8 @@ static void compare(struct simulation *s, const char *when)
     if (s->has_parted) {
         fflush(stdout);
         progress_clear(&s->progress);
-        fprintf(stderr, "perun simulate: %s event %" PRIu64 " the follower %s\n", when, s->events,
-                has_same_outputs ? "remembers something else" : "has other outputs");
+        fprintf(stderr, "perun simulate: %s event %" PRIu64 ", the standby %s\n", when, s->events,
+                has_same_outputs ? "has different state than the primary" : "produced different outputs than the primary");
     }
     s->caused.length = f->caused.length = 0;
 }
@@ -263,7 +266,8 @@ static void restart(struct simulation *s)
     begin_from(s->follower == NULL ? s : s->follower, &state);
 }
 
-/* No more events: the clock runs on until nothing is due, or all that is held leaves now. */
+/* Handles the end of the input according to --end. "run-out" advances the clock until no timers remain, and "flush"
+ * emits all pending results immediately. */
 static void end_of_input(struct simulation *s)
 {
     struct pipeline *pipeline = s->file.pipeline;
@@ -272,7 +276,7 @@ static void end_of_input(struct simulation *s)
     fflush(stdout);
     if (s->follower == NULL) return;
     end_of_input(s->follower);
-    compare(s, "after the end, behind");
+    compare(s, "at the end of the input, after");
 }
 
 static struct scan_value follow_path(struct text object, const char *path)
@@ -302,12 +306,12 @@ static void advance_by_field(struct simulation *s, struct text json)
     else if (number.kind == NUMBER_FLOAT && number.f > 0 && number.f <= (double)CLOCK_MS_MAX) advance(s, (int64_t)number.f);
 }
 
-/* ---- inputs ---- */
+/* ---- Inputs ---- */
 static void count_unused(const struct simulation *s, struct unused *unused, const struct pipeline_result *result)
 {
     if (s->is_follower || unused->count++ > 0) return;
     unused->first = s->events;
-    if (result->is_late) text_append_cstr(&unused->reason, "the clock was past the time that it names");
+    if (result->is_late) text_append_cstr(&unused->reason, "the clock had already passed the event's timestamp");
     else explanation_append_cause(result, &unused->reason);
     screen_make_harmless(&unused->reason);
 }
@@ -318,14 +322,15 @@ static void finish_input(struct simulation *s, const struct pipeline_result *res
     if (is_compared(s)) bytes_buffer_append(&s->caused, &result->fate, sizeof result->fate);
     if (UNLIKELY(result->fate == PIPELINE_REJECTED)) {
         count_unused(s, &s->rejected, result);
-        if (result->dead_letter_topic.length > 0 && result->rejected.length <= LIMIT_PAYLOAD_BYTES_MAX) {    /* as with any output */
+        /* Dead letters have the same size limit as other outputs. */
+        if (result->dead_letter_topic.length > 0 && result->rejected.length <= LIMIT_PAYLOAD_BYTES_MAX) {
             s->outputs++;
             print_output(s, result->dead_letter_topic, result->rejected);
         }
     }
     if (UNLIKELY(result->fate == PIPELINE_UNROUTED)) count_unused(s, &s->unrouted, result);
     if (s->options->is_verbose) {
-        fflush(stdout);                                     /* the fate stands behind what the event caused */
+        fflush(stdout); /* Print the event's outputs before its outcome. */
         progress_clear(&s->progress);
         OWNED(text_builder) line = { 0 };
         explanation_append_line(&s->explanation, result, &line);
@@ -336,7 +341,7 @@ static void finish_input(struct simulation *s, const struct pipeline_result *res
     pipeline_batch_end(s->file.pipeline);
 }
 
-/* A message may hold several events. */
+/* Processes every event in a message, which may contain more than one. */
 static void finish_inputs(struct simulation *s, struct pipeline_result *result)
 {
     finish_input(s, result);
@@ -359,7 +364,8 @@ static void input_on_topic(struct simulation *s, struct text topic, struct text 
     if (!is_routed) finish_input(s, &result);
 }
 
-/* `Type { ... }` on a topic is a message and so needs bytes of its own. */
+/* Returns the MQTT payload for an event. The `Type { ... }` syntax is converted to a JSON object with an event_type
+ * field. */
 static struct text message_of(struct arena *arena, const struct evt_event *event)
 {
     if (event->type.length == 0) return event->fields;
@@ -396,7 +402,7 @@ static void run_line(struct simulation *s, struct arena *arena, const struct evt
     if (UNLIKELY(s->options->restart_every > 0 && s->events % s->options->restart_every == 0)) restart(s);
 }
 
-/* Tells the pipeline of the first line of *ahead. */
+/* Removes the first line from *ahead and passes it to the pipeline for prefetching. */
 static void expect_line(struct simulation *s, struct text *ahead)
 {
     struct text line;
@@ -404,7 +410,7 @@ static void expect_line(struct simulation *s, struct text *ahead)
     if (line.length > 0) pipeline_prefetch(s->file.pipeline, bytes_of(line.data, line.length));
 }
 
-/* The lines of one block, unless a signal comes first. */
+/* Processes one block of input lines. Stops early on a signal or if the standby diverges. */
 static void run_block(struct simulation *s, struct evt_reader *reader, struct arena *arena)
 {
     struct evt_event event;
@@ -434,25 +440,27 @@ static int run_events(struct simulation *s)
     while (!s->has_parted && (rc = lines_next(&s->lines, &reader.rest)) == 0 && !ferror(stdout)) {
         missing_fields_look(&s->missing, reader.rest);
         run_block(s, &reader, &arena);
-        if (s->lines.bytes_total == 0) fflush(stdout);      /* the next lines may take their time */
-        if (ferror(stdout)) s->write_errno = errno;         /* what succeeded since has not touched it */
+        /* The input is a pipe or terminal, so flush before a read that may block. */
+        if (s->lines.bytes_total == 0) fflush(stdout);
+        /* errno is still that of the failed write, because successful calls have not changed it. */
+        if (ferror(stdout)) s->write_errno = errno;
     }
     progress_clear(&s->progress);
     if (s->bad_lines > BAD_LINES_SHOWN)
-        fprintf(stderr, "perun %s: %s: %" PRIu64 " more lines are no events\n", s->command, s->options->events, s->bad_lines - BAD_LINES_SHOWN);
+        fprintf(stderr, "perun %s: %s: %" PRIu64 " more lines are not valid events\n", s->command, s->options->events, s->bad_lines - BAD_LINES_SHOWN);
     return rc == ERR_IO || s->bad_lines > 0 ? EXIT_FAILED : EXIT_DONE;
 }
 
-/* ---- the command ---- */
-/* Who wonders where the outputs are need not know of -v. */
+/* ---- Discarded events ---- */
+/* Summarizes discarded events, so that missing outputs are explained even without -v. */
 static void print_unused(const struct simulation *s, const char *fate, const struct unused *unused)
 {
     if (s->options->is_verbose || unused->count == 0) return;
-    fprintf(stderr, "%s: %" PRIu64 ", first event %" PRIu64 ": %.*s (-v tells of each)\n", fate, unused->count, unused->first,
+    fprintf(stderr, "%s: %" PRIu64 ", first at event %" PRIu64 ": %.*s (use -v to list all)\n", fate, unused->count, unused->first,
             TEXT_ARGS(text_builder_view(&unused->reason)));
 }
 
-/* ---- limits (docs/vpl.md, 11): what the program could not do, by the names that a worker's log has for it ---- */
+/* ---- Runtime limits, reported under the same names as in the worker's log ---- */
 #define REACHED "the program reached limits: "
 
 static void print_limit(const char *name, uint64_t count, const char *meaning)
@@ -462,9 +470,10 @@ static void print_limit(const char *name, uint64_t count, const char *meaning)
 
 static void print_evaluations(const struct simulation *s)
 {
-    static const char *const meaning = "too many steps, turns, calls or values: null, or left out";
+    static const char *const meaning = "too many steps, iterations, calls or values, so the result was null or omitted";
     const struct pipeline *pipeline = s->file.pipeline;
-    uint64_t elsewhere = pipeline_counters(pipeline)->errors_eval;                          /* such as in the `time:` of a source */
+    /* Errors outside any stream, for example in the `time:` expression of a source. */
+    uint64_t elsewhere = pipeline_counters(pipeline)->errors_eval;
     for (uint32_t i = 0; i < pipeline_streams_count(pipeline); i++) {
         uint64_t count = pipeline_stream_errors(pipeline, i);
         elsewhere -= count;
@@ -479,7 +488,7 @@ static void print_forgotten(struct pipeline *pipeline)
     for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) {
         struct pipeline_operator operator = pipeline_operator(pipeline, i);
         if (operator.evicted == 0) continue;
-        fprintf(stderr, REACHED "stream=%.*s operator=\"%u %s\" forgotten=%" PRIu64 " (more than the operator may keep: results may be wrong)\n",
+        fprintf(stderr, REACHED "stream=%.*s operator=\"%u %s\" forgotten=%" PRIu64 " (entries were evicted at the operator's state limit, so results may be wrong)\n",
                 TEXT_ARGS(operator.stream), operator.position, operator.name, operator.evicted);
     }
 }
@@ -489,16 +498,17 @@ static void print_limits(const struct simulation *s)
     const struct pipeline_counters *c = pipeline_counters(s->file.pipeline);
     print_evaluations(s);
     print_forgotten(s->file.pipeline);
-    print_limit("outputs_without_topic", c->outputs_dropped_topic, "a value in the topic was null or nested, or the topic is not valid: dropped");
+    print_limit("outputs_without_topic", c->outputs_dropped_topic, "dropped because the topic was invalid or contained a null or nested value");
     print_limit("outputs_too_large", c->outputs_dropped_size, "dropped");
-    print_limit("events_early", c->events_early, "too many waited for event time: the oldest ran before theirs");
+    print_limit("events_early", c->events_early, "the event-time buffer was full, so the oldest events were processed early");
 }
 
-/* ---- the summary ---- */
+/* ---- Summary and command entry point ---- */
 static void print_mismatches(const struct simulation *s)
 {
     struct pipeline_mismatch found;
-    if (s->options->restart_every > 0) return;              /* the last pipeline has seen only a part of the input */
+    /* After a restart, the current pipeline has seen only part of the input. */
+    if (s->options->restart_every > 0) return;
     while (pipeline_next_mismatch(s->file.pipeline, &found)) {
         OWNED(text_builder) line = { 0 };
         text_append_format(&line, "`%.*s` accepted no message: it expects the type `%.*s` and received `%.*s` (",
@@ -519,16 +529,18 @@ static void print_summary(const struct simulation *s, uint64_t began_ns)
     print_mismatches(s);
     print_limits(s);
     if (s->events > 0) missing_fields_print(&s->missing);
-    if (s->checkpoint != NULL && s->events + s->bad_lines == 0) fprintf(stderr, "perun why: there is no event in %s\n", s->options->events);
+    if (s->checkpoint != NULL && s->events + s->bad_lines == 0) fprintf(stderr, "perun why: %s contains no events\n", s->options->events);
     if (s->has_caller) return;
-    FILE *out = s->options->is_quiet ? stdout : stderr;     /* standard output is NDJSON unless the outputs are left out */
+    /* Keep stdout valid NDJSON, unless --quiet suppresses the outputs. */
+    FILE *out = s->options->is_quiet ? stdout : stderr;
     fprintf(out, "Events processed: %" PRIu64 "\nOutput events emitted: %" PRIu64 "\nEvent rate: %.0f events/s\n", s->events, s->outputs, rate);
     fflush(stdout);
     fprintf(stderr, "simulate: events=%" PRIu64 " outputs=%" PRIu64 " rejected=%" PRIu64 " late=%" PRIu64 " seconds=%.3f rate=%.0f\n", s->events,
             s->outputs, s->rejected.count, s->late.count, seconds, rate);
 }
 
-/* Everything must have been written, and nothing left out. */
+/* Flushes stdout and returns exit_code. Returns EXIT_FAILED instead if a write failed, the run was interrupted or the
+ * standby diverged. */
 static int finish(struct simulation *s, int exit_code)
 {
     if (fflush(stdout) != 0 && s->write_errno == 0) s->write_errno = errno;
@@ -541,7 +553,8 @@ static int finish(struct simulation *s, int exit_code)
 static int run_program(struct simulation *s)
 {
     static char buffer[1u << 16];
-    (void)setvbuf(stdout, buffer, _IOFBF, sizeof buffer);   /* until the process ends */
+    /* The buffer is static because stdout uses it until the process exits. */
+    (void)setvbuf(stdout, buffer, _IOFBF, sizeof buffer);
     program_file_print(&s->file);
     if (s->file.pipeline == NULL) return EXIT_FAILED;
     if (s->options->state != NULL && begin_with_file(s, s->options->state) != EXIT_DONE) return EXIT_FAILED;
@@ -550,7 +563,8 @@ static int run_program(struct simulation *s)
     if (s->options->is_verbose && !s->has_caller) fprintf(stderr, "program: %u streams\n", pipeline_streams_count(s->file.pipeline));
     uint64_t began_ns = clock_monotonic_ns();
     progress_begin(&s->progress, s->options->is_quiet || !isatty(STDOUT_FILENO));
-    if (s->options->time == NULL) pipeline_advance(s->file.pipeline, s->now_ms);            /* timers count from here */
+    /* Start the timers at the --start time. */
+    if (s->options->time == NULL) pipeline_advance(s->file.pipeline, s->now_ms);
     struct simulate_options silent = { .is_quiet = true, .time = s->options->time, .end = s->options->end };
     struct simulation follower = { .options = &silent, .speaker = &(struct simulation *){ NULL }, .is_follower = true };
     if (s->options->has_follower) follow(s, &follower);
@@ -576,7 +590,7 @@ static int simulate(const struct simulate_options *options, const struct simulat
     s.pipeline = (struct pipeline_options){ .on_output = on_output, .self = s.speaker, .log_lines_per_s_max = UINT32_MAX, .is_replay = true,
                                             .seed = rng_seed_from_system() };
     if (clock_parse_time(text_of(options->start), 0, &s.start_ms) != 0 || s.start_ms < 0)
-        return command_usage("simulate", "--start takes a time from 1970 on, such as 2026-03-01T10:00:00Z");
+        return command_usage("simulate", "--start must be a time in 1970 or later, such as 2026-03-01T10:00:00Z");
     s.now_ms = (uint64_t)s.start_ms;
     if (options->has_reasons) s.pipeline.on_reason = on_reason;
     if (as != NULL) {
@@ -612,11 +626,11 @@ int simulate_with(int argc, char **argv, const struct simulated *as)
     int exit_code = EXIT_DONE;
     if (!command_options("simulate", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code)) return exit_code;
     options.is_verbose |= options.has_reasons;
-    if (options.program == NULL || options.events == NULL) exit_code = command_usage("simulate", "--program and --events are needed");
+    if (options.program == NULL || options.events == NULL) exit_code = command_usage("simulate", "--program and --events are required");
     else if (strcmp(options.program, "-") == 0 && strcmp(options.events, "-") == 0)
-        exit_code = command_usage("simulate", "program and events cannot both be standard input");
+        exit_code = command_usage("simulate", "--program and --events cannot both be standard input");
     else if (rest.positional_count > 0) exit_code = command_usage("simulate", "unexpected argument %s", rest.positional[0]);
-    else if (!is_end(options.end)) exit_code = command_usage("simulate", "--end is run-out, flush or drop");
+    else if (!is_end(options.end)) exit_code = command_usage("simulate", "--end must be run-out, flush or drop");
     else exit_code = simulate(&options, as);
     options_free(option_rows, ARRAY_COUNT(option_rows), &options);
     return exit_code;

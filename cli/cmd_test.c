@@ -1,5 +1,7 @@
-/* perun test: hot.vpl gets the events of hot.evt, and must give exactly what is in hot.out; hot.night.evt and hot.night.out are one more test of it.
- * A program without events is only compiled. */
+/* Implements `perun test`, which runs programs on recorded events and compares the output with expected files.
+ *
+ * For example, hot.vpl is run on hot.evt and must produce exactly the contents of hot.out. The pair hot.night.evt and
+ * hot.night.out defines a second test for the same program. A program without an events file is only compiled. */
 #include <dirent.h>
 #include <errno.h>
 #include <signal.h>
@@ -19,9 +21,10 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 
-#define FLAGS "# simulate: "                 /* a line in front of the events: further flags of simulate */
+/* Prefix of a comment at the top of an events file that passes extra flags to simulate. */
+#define FLAGS "# simulate: "
 #define ARGUMENTS_MAX 64u
-#define LINES_SHOWN 5u                       /* of each side of a difference */
+#define LINES_SHOWN 5u /* Maximum number of lines printed for each side of a diff. */
 
 struct test_options {
     bool is_update;
@@ -30,9 +33,9 @@ struct test_options {
     struct known_options known;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct test_options, is_update, "update|u", BOOL, "false", "write what comes out into the .out files")
-    OPTION_ROW(struct test_options, junit, "junit", TEXT, NULL, "write the results to this file, too, as JUnit XML")
-    OPTION_ROW(struct test_options, flags, "simulate", TEXT, NULL, "further flags of simulate for all tests, such as \"--restart-every 1\"")
+    OPTION_ROW(struct test_options, is_update, "update|u", BOOL, "false", "overwrite the .out files with the actual output")
+    OPTION_ROW(struct test_options, junit, "junit", TEXT, NULL, "also write the results to this file as JUnit XML")
+    OPTION_ROW(struct test_options, flags, "simulate", TEXT, NULL, "extra simulate flags for all tests, such as \"--restart-every 1\"")
 #define X(field, names, kind, fallback, help) OPTION_ROW(struct test_options, field, names, kind, fallback, help)
 #include "cli/known_connectors.def"
 #undef X
@@ -40,18 +43,18 @@ static const struct option option_rows[] = {
 
 struct test {
     char *program;
-    char *events;                            /* NULL: there are none */
-    char *expected;                          /* path; NULL without events */
+    char *events; /* Path of the events file, or NULL if the program is only compiled. */
+    char *expected; /* Path of the .out file, or NULL if there is no events file. */
     double seconds;
-    struct text_builder wrong;               /* lines; empty: it has passed */
+    struct text_builder wrong; /* Failure report. Empty if the test passed. */
 };
 struct tests {
     struct test *items;
     size_t count;
-    bool is_incomplete;                      /* something that was named could not be read: that was printed */
+    bool is_incomplete; /* A path could not be read. The error has been printed. */
 };
 
-/* ---- which tests there are ---------------------------------------------------------------------------------------------- */
+/* ---- Test discovery ---- */
 static bool exists(const char *path)
 {
     struct stat about;
@@ -74,7 +77,8 @@ static void add(struct tests *tests, char *program, const char *events)
     tests->items[tests->count++] = (struct test){ .program = program, .events = events == NULL ? NULL : mem_strdup(events),
                                                   .expected = events == NULL ? NULL : with_ending(without_ending(events), ".out") };
 }
-/* hot.night.evt is of hot.night.vpl if there is one, else of hot.vpl. The caller owns the path; NULL: of nobody. */
+/* Returns the path of the program for an events file, or NULL if there is none. For hot.night.evt, tries hot.night.vpl
+ * and then hot.vpl. The caller frees the result. */
 static char *program_of(const char *events)
 {
     struct text stem = without_ending(events);
@@ -103,7 +107,7 @@ static void free_names(struct dirent **names, int count)
     for (int i = 0; i < count; i++) free(names[i]);
     free(names);
 }
-/* True: it has events. */
+/* Adds a test for each events file that belongs to `program`. Returns true if any were found. */
 static bool add_tests_of(struct tests *tests, const char *program, struct dirent **names, int count)
 {
     const char *slash = strrchr(program, '/');
@@ -135,7 +139,8 @@ static void find_in_folder(struct tests *tests, const char *folder)
         const char *at = text_builder_cstr(&path);
         bool is_program = text_ends_with(text_of(at), ".vpl");
         if (is_program && !add_tests_of(tests, at, names, count)) add(tests, mem_strdup(at), NULL);
-        else if (!is_program && lstat(at, &about) == 0 && S_ISDIR(about.st_mode)) find_in_folder(tests, at);        /* links may lead back */
+        /* Do not follow symbolic links, which could form a cycle. */
+        else if (!is_program && lstat(at, &about) == 0 && S_ISDIR(about.st_mode)) find_in_folder(tests, at);
         text_builder_free(&path);
     }
     free_names(names, count);
@@ -164,20 +169,21 @@ static void find(struct tests *tests, const char *path)
     } else if (text_ends_with(text_of(path), ".evt") && (program = program_of(path)) != NULL) {
         add(tests, program, path);
     } else {
-        fprintf(stderr, "perun test: %s: name programs (hot.vpl), their events (hot.evt beside it) or folders of them\n", path);
+        fprintf(stderr, "perun test: %s: expected a .vpl file, an .evt file next to its program, or a directory\n", path);
         tests->is_incomplete = true;
     }
 }
 
-/* ---- running one: in a process of its own, which prints into memory ------------------------------------------------------- */
+/* ---- Running a test in a forked child with captured output ---- */
 struct arguments {
-    char *items[ARGUMENTS_MAX];              /* owned */
+    char *items[ARGUMENTS_MAX]; /* Owned. */
     int count;
 };
 static void add_arguments(struct arguments *to, struct text words)
 {
     struct text word;
-    while (words.length > 0 && to->count < (int)ARGUMENTS_MAX - 8) {           /* behind them come our own */
+    /* Leave space for the arguments that the test runner appends. */
+    while (words.length > 0 && to->count < (int)ARGUMENTS_MAX - 8) {
         (void)text_cut(words, ' ', &word, &words);
         if (text_trim(word).length > 0) to->items[to->count++] = mem_strndup(text_trim(word).data, text_trim(word).length);
     }
@@ -223,12 +229,12 @@ static int simulate_apart(struct arguments *arguments, const struct simulated *a
     read_memory(stdout_fd, out);
     read_memory(stderr_fd, said);
     if (child < 0) text_append_format(said, "cannot start a process: %s\n", strerror(errno));
-    else if (WIFSIGNALED(status)) text_append_format(said, "ended by signal %d\n", WTERMSIG(status));
+    else if (WIFSIGNALED(status)) text_append_format(said, "terminated by signal %d\n", WTERMSIG(status));
     return child > 0 && WIFEXITED(status) ? WEXITSTATUS(status) : EXIT_FAILED;
 }
 
-/* ---- what is wrong ---------------------------------------------------------------------------------------------------------- */
-/* What simulate says beside the outputs. */
+/* ---- Failure reports ---- */
+/* Appends the simulation's stderr output to the failure report. */
 static void add_said(struct text_builder *wrong, struct text said)
 {
     struct text line;
@@ -242,12 +248,12 @@ static void add_lines(struct text_builder *wrong, const char *what, const struct
     for (size_t i = 0; i < count && i < LINES_SHOWN; i++) text_append_format(wrong, "  %s %.*s\n", what, TEXT_ARGS(lines[i]));
     if (count > LINES_SHOWN) text_append_format(wrong, "  %s %zu more\n", what, count - LINES_SHOWN);
 }
-/* All but what both begin and end with. */
+/* Appends the differing lines to the failure report, omitting the common prefix and suffix. */
 static void add_difference(struct text_builder *wrong, const char *path, struct text expected, struct text got)
 {
     struct line_list a = lines_of(expected), b = lines_of(got);
     struct same_ends same = lines_same_ends(a, b);
-    text_append_format(wrong, "  %s:%zu: something else comes out (- expected, + got)\n", path, same.head + 1);
+    text_append_format(wrong, "  %s:%zu: output differs (- expected, + actual)\n", path, same.head + 1);
     add_lines(wrong, "-", a.items + same.head, a.count - same.head - same.tail);
     add_lines(wrong, "+", b.items + same.head, b.count - same.head - same.tail);
     free(a.items);
@@ -261,7 +267,8 @@ static void write_expected(struct test *test, struct text got)
     if (is_written) printf("wrote %s\n", test->expected);
     else text_append_format(&test->wrong, "  %s: %s\n", test->expected, strerror(errno));
 }
-/* Where the first events ended, and why: "event 3: no: t > 80 is false (t = 72)". */
+/* Reruns the test with --why and appends the reasons for the first few events that were filtered out, for example "t >
+ * 80 is false (t = 72)". */
 static void add_reasons(struct text_builder *wrong, struct arguments *arguments, const struct simulated *as)
 {
     OWNED(text_builder) out = { 0 }, said = { 0 };
@@ -272,12 +279,13 @@ static void add_reasons(struct text_builder *wrong, struct arguments *arguments,
     for (uint32_t shown = 0; rest.length > 0 && shown < LINES_SHOWN;) {
         (void)text_cut(rest, '\n', &line, &rest);
         if (!text_starts_with(line, "event ") || !text_cut(line, ':', &fate, &reason) || !text_cut(reason, ':', &fate, &reason)) continue;
-        if (text_is(fate, " out") && memchr(reason.data, ';', reason.length) == NULL) continue;       /* and no stream has stopped it */
+        /* Skip events that produced output and were not filtered out by any stream. */
+        if (text_is(fate, " out") && memchr(reason.data, ';', reason.length) == NULL) continue;
         text_append_format(wrong, "  %.*s\n", TEXT_ARGS(line));
         shown++;
     }
 }
-/* Editors and version control may have changed the ends of lines. */
+/* Converts CRLF to LF and adds a final newline, because editors and version control may change line endings. */
 static void end_lines_alike(struct text_builder *text)
 {
     size_t to = 0;
@@ -286,14 +294,15 @@ static void end_lines_alike(struct text_builder *text)
     text->length = to;
     if (to > 0 && text->data[to - 1] != '\n') text_append_char(text, '\n');
 }
-/* True: something else comes out. */
+/* Compares the output with the .out file, or rewrites that file with --update. Returns true only if the contents
+ * differ. */
 static bool judge(struct test *test, struct text got, struct text said, bool is_update)
 {
     OWNED(text_builder) expected = { 0 };
     bool has_expected = test->events != NULL && exists(test->expected);
     if (test->events == NULL) return false;
     if (has_expected && !is_update && input_read(test->expected, INPUT_BYTES_MAX, &expected) != 0) {
-        text_append_format(&test->wrong, "  %s cannot be read\n", test->expected);
+        text_append_format(&test->wrong, "  cannot read %s\n", test->expected);
         return false;
     }
     end_lines_alike(&expected);
@@ -301,7 +310,7 @@ static bool judge(struct test *test, struct text got, struct text said, bool is_
     if (is_update) {
         write_expected(test, got);
     } else if (!has_expected) {
-        text_append_format(&test->wrong, "  %s is missing: --update writes what comes out\n", test->expected);
+        text_append_format(&test->wrong, "  %s is missing; use --update to create it from the actual output\n", test->expected);
     } else {
         add_difference(&test->wrong, test->expected, text_builder_view(&expected), got);
         add_said(&test->wrong, said);
@@ -323,13 +332,13 @@ static void run(struct test *test, const struct test_options *options, const str
     uint64_t began_ns = clock_monotonic_ns();
     int exit_code = simulate_apart(&arguments, as, &out, &said);
     test->seconds = (double)(clock_monotonic_ns() - began_ns) / 1e9;
-    if (!options->is_update) end_lines_alike(&out);         /* a raw payload may contain CR LF */
+    if (!options->is_update) end_lines_alike(&out); /* A raw payload may contain CRLF. */
     if (exit_code != EXIT_DONE) add_said(&test->wrong, text_builder_view(&said));
     else if (judge(test, text_builder_view(&out), text_builder_view(&said), options->is_update)) add_reasons(&test->wrong, &arguments, as);
     for (int i = 0; i < arguments.count; i++) free(arguments.items[i]);
 }
 
-/* ---- telling ---------------------------------------------------------------------------------------------------------------- */
+/* ---- Test results ---- */
 static const char *name_of(const struct test *test)
 {
     return test->events == NULL ? test->program : test->events;
@@ -344,7 +353,7 @@ static void put_escaped(FILE *file, struct text text)
         else if (c == '&') fputs("&amp;", file);
         else if (c == '"') fputs("&quot;", file);
         else if (c < 0x80 ? c >= ' ' || c == '\n' || c == '\t' : is_utf8) fputc(c, file);
-        else fputs("?", file);               /* no XML can have it */
+        else fputs("?", file); /* This byte is not allowed in XML. */
     }
 }
 static int write_junit(const char *path, const struct tests *tests, size_t failed)
@@ -378,14 +387,14 @@ static int run_all(struct tests *tests, const struct test_options *options, cons
         run(test, options, as);
         failed += test->wrong.length > 0;
         if (test->wrong.length > 0) printf("FAIL %s\n%s", name_of(test), text_builder_cstr(&test->wrong));
-        else printf("ok   %s%s\n", name_of(test), test->events == NULL ? " (compiles; no events beside it)" : "");
+        else printf("ok   %s%s\n", name_of(test), test->events == NULL ? " (compiled only, no events file)" : "");
     }
     printf("%zu passed, %zu failed\n", tests->count - failed, failed);
     if (options->junit != NULL && write_junit(options->junit, tests, failed) != EXIT_DONE) exit_code = EXIT_FAILED;
     return failed > 0 ? EXIT_FAILED : exit_code;
 }
 
-/* ---- the command ------------------------------------------------------------------------------------------------------------ */
+/* ---- Command entry point ---- */
 static int test_files(const struct test_options *options, const struct option_rest *rest)
 {
     OWNED(known_connectors) known = { 0 };
@@ -395,7 +404,7 @@ static int test_files(const struct test_options *options, const struct option_re
     if (exit_code != EXIT_DONE) return exit_code;
     for (size_t i = 0; i < rest->positional_count; i++) find(&tests, rest->positional[i]);
     if (rest->positional_count == 0) find(&tests, ".");
-    if (tests.count == 0 && !tests.is_incomplete) fprintf(stderr, "perun test: there is no program (*.vpl)\n");
+    if (tests.count == 0 && !tests.is_incomplete) fprintf(stderr, "perun test: no programs (*.vpl) found\n");
     exit_code = tests.count == 0 ? EXIT_FAILED : run_all(&tests, options, &as);
     for (size_t i = 0; i < tests.count; i++) {
         free(tests.items[i].program);

@@ -1,5 +1,5 @@
-/* perun top: the cluster at a glance, what needs attention first. On a terminal it is redrawn in place each second until q, and each table gets as
- * many lines as fit; otherwise it is printed once, whole. */
+/* Implements `perun top`, a live overview of the cluster that lists problems first. On a terminal, the view is fitted
+ * to the window and refreshed until the user quits. Otherwise, the full view is printed once. */
 #include <stdlib.h>
 #include <unistd.h>
 
@@ -16,8 +16,8 @@ struct top_options {
     bool once;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct top_options, interval, "interval", F64, "1", "seconds between two pictures; a single one has the rates of so many")
-    OPTION_ROW(struct top_options, once, "once", BOOL, "false", "print one picture and end; so it is without a terminal")
+    OPTION_ROW(struct top_options, interval, "interval", F64, "1", "seconds between refreshes; with --once, the period over which rates are measured")
+    OPTION_ROW(struct top_options, once, "once", BOOL, "false", "print the overview once and exit (default if the output is not a terminal)")
 };
 
 static int read_counters(struct rates *rates, struct client *client)
@@ -28,7 +28,7 @@ static int read_counters(struct rates *rates, struct client *client)
     return exit_code;
 }
 
-/* Rates take two looks at the counters. */
+/* Prints the view once. Reads the counters twice in order to compute rates. */
 static int print_once(struct client *client, const struct top_options *options)
 {
     OWNED(rates) rates = { 0 };
@@ -50,16 +50,16 @@ static int print_once(struct client *client, const struct top_options *options)
     return EXIT_DONE;
 }
 
-/* ---- keys ---- */
-#define KEY_MS 100u                        /* between two looks at the keys */
+/* ---- Keyboard input ---- */
+#define KEY_MS 100u /* Keyboard polling interval. */
 #define KEY_ESCAPE 27
 #define KEY_DELETE 127
 
 struct view {
     bool is_left, is_held, is_typing, is_moving, is_tracing, has_help;
-    char chosen[2 * LIMIT_NAME_BYTES_MAX + 16];        /* "group/pipeline" */
-    char only[64];                         /* pipelines with this in their name, or on this worker */
-    char target[64];                       /* worker that the chosen one is to move to */
+    char chosen[2 * LIMIT_NAME_BYTES_MAX + 16]; /* The selected pipeline, as "group/pipeline". */
+    char only[64]; /* Show only pipelines whose name contains this string or whose worker has this id. */
+    char target[64]; /* Worker to migrate the selected pipeline to. */
 };
 
 static void type(struct view *view, int key)
@@ -75,7 +75,7 @@ static void type(struct view *view, int key)
     view->is_moving = view->is_left = view->is_moving && text[0] != '\0';
 }
 
-/* The pipeline above or below the chosen one; the first one if none is. */
+/* Moves the selection up or down by one pipeline. Selects the first pipeline if none is selected. */
 static void choose(struct view *view, const struct picture *picture, bool is_below)
 {
     const char *first = NULL, *before = NULL, *next = NULL;
@@ -97,7 +97,8 @@ static void press(struct view *view, const struct picture *picture, int key)
     if (!view->is_typing && !had_help && (is_enter || key == 'm') && view->chosen[0] == '\0') choose(view, picture, true);
     if (view->is_typing) type(view, key);
     else if (key == 'q') view->is_left = true;
-    else if (key == KEY_ESCAPE && screen_key() == '[') choose(view, picture, screen_key() == 'B');       /* an arrow */
+    /* Escape sequence of an arrow key. */
+    else if (key == KEY_ESCAPE && screen_key() == '[') choose(view, picture, screen_key() == 'B');
     else if (had_help) return;
     else if (is_enter && view->chosen[0] != '\0') view->is_left = view->is_tracing = true;
     else if (key == 'm' && view->chosen[0] != '\0') view->is_typing = view->is_moving = true;
@@ -110,26 +111,26 @@ static const char *arrows(void) { return screen_has_symbols() ? "↑↓" : "^v";
 
 static void append_keys(const struct view *view, size_t columns, struct text_builder *out)
 {
-    if (view->is_moving) text_append_format(out, "move to worker: %s_   (Enter: move, Esc: stay)", view->target);
-    else if (view->is_typing) text_append_format(out, "find: %s_   (Enter: done, Esc: all)", view->only);
+    if (view->is_moving) text_append_format(out, "move to worker: %s_   (Enter: move, Esc: cancel)", view->target);
+    else if (view->is_typing) text_append_format(out, "find: %s_   (Enter: done, Esc: clear)", view->only);
     if (view->is_typing) return;
-    if (view->only[0] != '\0') text_append_format(out, "shown: %s  ", view->only);
-    if (columns < PICTURE_NARROW_COLUMNS) text_append_format(out, "%s  / find  q quit", view->is_held ? "p go on" : "Enter trace");
-    else text_append_format(out, "%s choose  Enter trace  m move  / find  p %s  ? keys  q quit", arrows(), view->is_held ? "go on" : "pause");
+    if (view->only[0] != '\0') text_append_format(out, "filter: %s  ", view->only);
+    if (columns < PICTURE_NARROW_COLUMNS) text_append_format(out, "%s  / find  q quit", view->is_held ? "p resume" : "Enter trace");
+    else text_append_format(out, "%s select  Enter trace  m move  / find  p %s  ? help  q quit", arrows(), view->is_held ? "resume" : "pause");
 }
 
 static void append_help(struct text_builder *out)
 {
-    text_append_format(out, "%s     choose a pipeline\n"
-                            "Enter  trace it: what its inputs do\n"
+    text_append_format(out, "%s     select a pipeline\n"
+                            "Enter  trace the selected pipeline\n"
                             "m      move it to another worker\n"
-                            "/      find by name, or by worker\n"
-                            "p      pause, and go on\n"
-                            "q      quit\n\n%s\n\nany key goes back\n", arrows(),
-                       screen_has_symbols() ? "● runs  → moves  ◷ waits  ✕ failed, lost" : "* runs  > moves  ~ waits  x failed, lost");
+                            "/      filter by name or worker\n"
+                            "p      pause or resume\n"
+                            "q      quit\n\n%s\n\npress any key to return\n", arrows(),
+                       screen_has_symbols() ? "● running  → migrating\n◷ waiting  ✕ failed or lost" : "* running  > migrating\n~ waiting  x failed or lost");
 }
 
-/* Returns early if a key has changed something. */
+/* Waits for the next refresh. Returns early if a key is pressed. */
 static void wait_for_next(struct client *client, struct view *view, const struct picture *picture, uint64_t wait_ms)
 {
     bool has_key = false;
@@ -141,14 +142,14 @@ static void wait_for_next(struct client *client, struct view *view, const struct
     }
 }
 
-/* ---- one stream brings the counters, and says when the lists are to be read again ---- */
-#define SILENT_MS 5000u                    /* it brings something each second */
+/* ---- Live updates: an event stream delivers counters and signals when to reload the cluster view ---- */
+#define SILENT_MS 5000u /* Reconnect after this much idle time. A healthy stream sends data every second. */
 
 struct live {
     struct picture picture;
     struct rates rates;
     struct event_stream stream;
-    uint64_t applied_index;                /* the state can change without an event */
+    uint64_t applied_index; /* Used to detect cluster state changes that produce no event. */
     bool has_changed;
 };
 
@@ -170,7 +171,9 @@ static void on_event(void *arg, struct stream_event *event)
     }
 }
 
-/* The stream is opened where the lists came from: reading them finds a coordinator that answers, and if possible knows a leader. */
+/* Reloads the cluster view if needed and keeps the event stream open. Returns false if the reload fails. The stream
+ * connects to the coordinator that served the reload, because that coordinator is reachable and most likely has a
+ * leader. */
 static bool keep_up(struct live *live, struct client *client)
 {
     struct event_stream *stream = &live->stream;
@@ -189,7 +192,8 @@ static bool keep_up(struct live *live, struct client *client)
     return true;
 }
 
-/* What is wrong is said in *reason; if nobody answers, the picture stays as it is. */
+/* Refreshes the cluster view and appends the first error message, if any, to *reason. Keeps the previous view if no
+ * coordinator responds. */
 static void look(struct live *live, struct client *client, const struct picture_window *window, struct text_builder *reason)
 {
     char *said = NULL;
@@ -205,7 +209,7 @@ static void look(struct live *live, struct client *client, const struct picture_
     free(said);
 }
 
-/* perun trace or migrate with the same coordinators and keys, in place of this command. */
+/* Runs `perun trace` or `perun migrate` on the selected pipeline, with the same coordinators and credentials. */
 static int go_on(const struct client_options *options, struct view *view)
 {
     char *path = view->chosen;
@@ -233,7 +237,8 @@ static int go_on(const struct client_options *options, struct view *view)
     return exit_code;
 }
 
-/* Until somebody types q, or a signal ends it. Without a coordinator the last picture stays, below the reason. */
+/* Runs the interactive display until the user quits. If no coordinator is reachable, shows the error above the last
+ * known view. */
 static int show(struct client *client, const struct top_options *options)
 {
     struct live live = { .stream = { .on_event = on_event, .arg = &live } };
@@ -275,6 +280,6 @@ static int work(struct client *client, char *const *arguments)
 int cmd_top(int argc, char **argv)
 {
     static const struct client_command command = { .name = "top", .rows = option_rows, .rows_count = ARRAY_COUNT(option_rows),
-                                                   .usage = "no argument is taken", .work = work, .is_text = true };
+                                                   .usage = "this command takes no arguments", .work = work, .is_text = true };
     return client_run(&command, &(struct top_options){ 0 }, argc, argv);
 }

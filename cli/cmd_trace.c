@@ -1,5 +1,7 @@
-/* perun trace GROUP [PIPELINE]: inputs as they come, what becomes of each, and why; at the end the reasons with their numbers. A coordinator streams
- * that for each pipeline, wherever it runs; when it falls silent, the next one does. */
+/* Implements `perun trace`, which prints live inputs with the outcome of each, followed by a summary of the reasons.
+ *
+ * It opens one event stream per pipeline. Any coordinator can serve the stream, so the command switches to the next
+ * coordinator if a stream fails. */
 #include <inttypes.h>
 #include <signal.h>
 #include <stdlib.h>
@@ -15,12 +17,13 @@
 #include "common/net/loop.h"
 
 #define LOOK_MS 50u
-#define AGAIN_MS 250u                        /* between two tries to open a stream */
-#define SILENT_MS 15000u                     /* a coordinator sends something each second */
-#define MEASURE_MS 1000u                     /* the first line has a rate: all others wait for it */
-#define NAMES_SAID 20u                       /* of the pipelines that there are instead */
+#define AGAIN_MS 250u /* Delay between attempts to open a stream. */
+#define SILENT_MS 15000u /* Reconnect after this much idle time. A healthy stream sends data every second. */
+/* Time spent measuring the input rate for the header line. Other output is buffered until then. */
+#define MEASURE_MS 1000u
+#define NAMES_SAID 20u /* Maximum number of pipeline names listed in a "not found" error. */
 #define WHAT_COLUMNS 46u
-#define TOPIC_COLUMNS 8u                     /* with less room there is none */
+#define TOPIC_COLUMNS 8u /* The topic and payload are omitted if fewer columns than this remain. */
 
 struct trace_options {
     struct client_options client;
@@ -29,21 +32,21 @@ struct trace_options {
     uint64_t once, line, offset;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct trace_options, fate, "fate", TEXT, NULL, "only these: out, no, skip (not taken), held, rejected, failed; several with commas")
-    OPTION_ROW(struct trace_options, line, "operator", U64, "0", "only inputs that end or wait at the operator in this line of the program")
-    OPTION_ROW(struct trace_options, seconds, "for", F64, "0", "ends after so many seconds; 0: when it is interrupted")
-    OPTION_ROW(struct trace_options, once, "once", U64, "0", "ends after so many inputs were shown")
-    OPTION_ROW(struct trace_options, offset, "offset", U64, "0", "leaves out the first so many pipelines of the group: at most 48 are shown at once")
+    OPTION_ROW(struct trace_options, fate, "fate", TEXT, NULL, "show only these outcomes (comma-separated): out, no, skip (not taken), held, rejected, failed")
+    OPTION_ROW(struct trace_options, line, "operator", U64, "0", "show only inputs that stop or are buffered at the operator on this line of the program")
+    OPTION_ROW(struct trace_options, seconds, "for", F64, "0", "exit after this many seconds; 0 runs until interrupted")
+    OPTION_ROW(struct trace_options, once, "once", U64, "0", "exit after showing this many inputs")
+    OPTION_ROW(struct trace_options, offset, "offset", U64, "0", "skip the first N pipelines of the group (at most 48 are traced at once)")
 };
 
 struct traced {
     struct trace *trace;
-    char *name;                              /* with its replica: "px#1" */
+    char *name; /* Includes the replica number, as in "px#1". */
     struct event_stream stream;
-    size_t server;                           /* of the next one */
-    size_t failures;                         /* of streams in a row, without an event */
-    char *worker;                            /* NULL: it has not been seen running */
-    uint64_t version, inputs, began_ms;      /* for its first line */
+    size_t server; /* Index of the server for the next connection attempt. */
+    size_t failures; /* Consecutive connection attempts that delivered no event. */
+    char *worker; /* NULL until the pipeline is seen running. */
+    uint64_t version, inputs, began_ms; /* Data for the pipeline's header line. */
     bool is_running, is_introduced, is_interrupted;
 };
 struct trace {
@@ -51,23 +54,25 @@ struct trace {
     const struct trace_options *options;
     const char *group;
     struct traced *pipelines;
-    size_t pipelines_count, asked_for_count; /* that are traced; with those that are left out */
+    /* Number of pipelines being traced, and number that match the arguments. */
+    size_t pipelines_count, asked_for_count;
     struct trace_sum sum;
-    struct text_builder lines;               /* not printed yet */
+    struct text_builder lines; /* Buffered output. */
     uint64_t shown, began_ms;
     int exit_code;
     bool is_over;
-    bool has_gap;                            /* a worker or coordinator could not say what came last */
-    bool is_other;                           /* the list of pipelines is to be read again */
+    bool has_gap; /* Some inputs may be missing because a worker or coordinator failed. */
+    bool is_other; /* The list of pipelines must be reloaded. */
 };
 
 static void on_signal(void *arg, int signal_number)
 {
-    if (signal_number == SIGINT && isatty(STDOUT_FILENO)) putchar('\n');         /* behind the ^C of the terminal */
+    /* Start a new line after the ^C that the terminal echoed. */
+    if (signal_number == SIGINT && isatty(STDOUT_FILENO)) putchar('\n');
     ((struct trace *)arg)->is_over = true;
 }
 
-/* ---- which pipelines ---- */
+/* ---- Pipeline selection ---- */
 static bool is_asked_for(const char *name, const char *wanted)
 {
     struct text base, replica;
@@ -95,25 +100,25 @@ static int find_pipelines(struct trace *trace, const char *wanted)
             trace->pipelines[trace->pipelines_count++] = (struct traced){ .trace = trace, .name = mem_strdup(name), .server = trace->client->server_at };
     }
     if (trace->pipelines_count > 0) return EXIT_DONE;
-    if (count > NAMES_SAID) text_append_format(&path, " and %zu more: 'perun get pipelines' lists them", count - NAMES_SAID);
-    if (trace->asked_for_count > 0) fprintf(stderr, "perun trace: --offset leaves out all pipelines: it must be less than %zu\n", trace->asked_for_count);
-    else fprintf(stderr, "perun trace: there is no pipeline '%s' in '%s', but %s\n", wanted == NULL ? "" : wanted, trace->group,
+    if (count > NAMES_SAID) text_append_format(&path, " and %zu more (see 'perun get pipelines')", count - NAMES_SAID);
+    if (trace->asked_for_count > 0) fprintf(stderr, "perun trace: --offset skips all pipelines; it must be less than %zu\n", trace->asked_for_count);
+    else fprintf(stderr, "perun trace: pipeline '%s' not found in group '%s'; available pipelines: %s\n", wanted == NULL ? "" : wanted, trace->group,
                  path.length == 0 ? "none" : path.data);
     return EXIT_FAILED;
 }
 
-/* In front of all lines, and again behind them. */
+/* Prints a notice if only some of the matching pipelines are traced. Called before and after the trace. */
 static void say_left_out(const struct trace *trace, FILE *out)
 {
     uint64_t first = trace->options->offset, end = first + LIMIT_TRACE_PIPELINES_MAX;
     if (trace->asked_for_count <= first || (first == 0 && trace->asked_for_count <= end)) return;
     fprintf(out, "only pipelines %" PRIu64 " to %" PRIu64 " of %zu are traced", first + 1, end < trace->asked_for_count ? end : trace->asked_for_count,
             trace->asked_for_count);
-    if (end < trace->asked_for_count) fprintf(out, ": `--offset %" PRIu64 "` shows the next ones, `perun trace %s PIPELINE` any one", end, trace->group);
+    if (end < trace->asked_for_count) fprintf(out, "; use `--offset %" PRIu64 "` for the next pipelines, or `perun trace %s PIPELINE` for a specific one", end, trace->group);
     fputc('\n', out);
 }
 
-/* ---- lines ---- */
+/* ---- Output ---- */
 static void print_harmless(struct text_builder *line)
 {
     screen_make_harmless(line);
@@ -125,7 +130,7 @@ static void introduce(struct traced *traced)
     OWNED(text_builder) line = { 0 };
     uint64_t passed_ms = clock_monotonic_ms() - traced->began_ms;
     double rate = (double)traced->inputs * 1000 / (double)(passed_ms < MEASURE_MS ? MEASURE_MS : passed_ms);
-    text_append_format(&line, "%s/%s runs on %s, version %" PRIu64 ", %.*f inputs a second. Ctrl-C sums up.", traced->trace->group, traced->name,
+    text_append_format(&line, "%s/%s is running on %s, version %" PRIu64 ", %.*f inputs/s. Press Ctrl-C for a summary.", traced->trace->group, traced->name,
                        traced->worker, traced->version, rates_decimals(rate), rate);
     print_harmless(&line);
     traced->is_introduced = true;
@@ -146,7 +151,8 @@ static void print_lines(struct trace *trace, bool is_last)
     command_flush();
 }
 
-/* The time of the day, and the pipeline if there are several. Returns the columns. */
+/* Starts an output line with the time of day, and the pipeline name if several are traced. Returns the width of this
+ * prefix. */
 static size_t begin_line(const struct traced *traced, const char *at)
 {
     struct trace *trace = traced->trace;
@@ -161,7 +167,8 @@ static size_t begin_line(const struct traced *traced, const char *at)
     return screen_width(text_builder_view(&begin));
 }
 
-/* The reason is always whole: behind a long one topic and payload have a line of their own, and they are cut where the window ends. */
+/* Formats one traced input. The reason is never truncated. The topic and payload move to a second line after a long
+ * reason, and are truncated to the terminal width. */
 static void add_input(const struct traced *traced, const struct json *input)
 {
     static const enum screen_colour colours[FATES + 1] = { [FATE_OUT] = SCREEN_GREEN, [FATE_SKIP] = SCREEN_YELLOW, [FATE_HELD] = SCREEN_BLUE,
@@ -186,7 +193,7 @@ static void add_input(const struct traced *traced, const struct json *input)
     text_append_char(out, '\n');
 }
 
-/* Between the inputs. Beside JSON it goes to standard error. `at` NULL: now. */
+/* Adds a status notice to the trace, or prints it to stderr in JSON mode. If `at` is NULL, uses the current time. */
 PRINTF_LIKE(3, 4) static void say(const struct traced *traced, const char *at, const char *format, ...)
 {
     OWNED(text_builder) what = { 0 };
@@ -211,9 +218,9 @@ static void say_move(const struct traced *traced, const struct json *move)
     const char *at = json_text_or(move, "at", NULL);
     const char *why = json_text_or(move, "why", ""), *from = json_text_or(move, "from", ""), *to = json_text_or(move, "worker_id", "");
     if (json_is(json_get(move, "after_ms"), JSON_NUMBER)) (void)snprintf(after, sizeof after, " after %" PRIu64 " ms", json_u64_or(move, "after_ms", 0));
-    if (strcmp(why, "lost") == 0) say(traced, at, "%s was lost; runs on %s%s", from, to, after);
-    else if (strcmp(why, "moved") == 0) say(traced, at, "moved from %s; runs on %s%s", from, to, after);
-    else say(traced, at, "was started anew; runs on %s, version %" PRIu64, to, json_u64_or(move, "version", 0));
+    if (strcmp(why, "lost") == 0) say(traced, at, "%s was lost; running on %s%s", from, to, after);
+    else if (strcmp(why, "moved") == 0) say(traced, at, "moved from %s; running on %s%s", from, to, after);
+    else say(traced, at, "restarted on %s, version %" PRIu64, to, json_u64_or(move, "version", 0));
 }
 
 static void add_json(const struct traced *traced, struct text event, const struct json *data)
@@ -235,16 +242,16 @@ static void print_sum(const struct trace *trace, bool is_running)
     trace_sum_append_fates(sum, &fates);
     printf("%" PRIu64 " inputs in %" PRIu64 " s, %" PRIu64 " shown%s\n", sum->inputs, (clock_monotonic_ms() - trace->began_ms + 500) / 1000, trace->shown,
            text_builder_cstr(&fates));
-    if (sum->inputs == 0 && is_running) puts("nothing came: does anybody publish on the topics that stand in `.from`?");
+    if (sum->inputs == 0 && is_running) puts("no inputs were received; check that messages are published to the topics in `.from`");
     if (trace->shown == 0 && trace->options->line > 0)
-        printf("none of the sample ended or waits in line %" PRIu64 ": does an operator begin there?\n", trace->options->line);
+        printf("no sampled input stopped or was buffered at line %" PRIu64 "; check that an operator starts on that line\n", trace->options->line);
     trace_sum_each_reason(sum, print_harmless);
-    if (sum->explained < sum->inputs && sum->rules.count > 0) printf("the reasons are of a sample of %" PRIu64 " inputs\n", sum->explained);
+    if (sum->explained < sum->inputs && sum->rules.count > 0) printf("the reasons are based on a sample of %" PRIu64 " inputs\n", sum->explained);
     say_left_out(trace, stdout);
-    if (trace->has_gap) puts("a worker or coordinator fell silent: what came there last may be missing here");
+    if (trace->has_gap) puts("a worker or coordinator stopped responding, so some inputs may be missing from this trace");
 }
 
-/* ---- streams ---- */
+/* ---- Event streams ---- */
 static bool has_enough(const struct trace *trace) { return trace->options->once > 0 && trace->shown >= trace->options->once; }
 
 static void take_place(struct traced *traced, const struct json *place)
@@ -269,15 +276,16 @@ static void on_event(void *arg, struct stream_event *taken)
     else if (text_is(event, "input")) add_input(traced, data);
     else if (text_is(event, "moved")) say_move(traced, data);
     else if (text_is(event, "waiting")) say(traced, NULL, "%s", json_text_or(data, "text", ""));
-    else if (text_is(event, "running") && traced->worker != NULL) say(traced, NULL, "runs on %s", json_text_or(data, "worker_id", ""));
+    else if (text_is(event, "running") && traced->worker != NULL) say(traced, NULL, "running on %s", json_text_or(data, "worker_id", ""));
     if (text_is(event, "running") || text_is(event, "moved")) take_place(traced, data);
     trace->shown += text_is(event, "input");
-    trace->is_other |= text_is(event, "end");                /* the group has other pipelines now, or replicas, or is gone */
+    trace->is_other |= text_is(event, "end"); /* The group was deleted, or its pipelines or replicas changed. */
     traced->is_running &= !text_is(event, "waiting");
     if (!text_is(event, "reasons")) return;
     trace_sum_add(&trace->sum, data, trace->pipelines_count > 1 ? traced->name : NULL);
     traced->inputs += json_u64_or(data, "inputs", 0);
-    trace->is_over = has_enough(trace) && json_u64_or(data, "shown", 0) > 0;              /* the last ones are counted now */
+    /* With --once, stop only after the summary includes the last inputs shown. */
+    trace->is_over = has_enough(trace) && json_u64_or(data, "shown", 0) > 0;
 }
 
 static void fail(struct traced *traced)
@@ -286,7 +294,7 @@ static void fail(struct traced *traced)
     unsigned status = traced->stream.status;
     if (status == 200) fputs("perun trace: the response is not an event stream; check --server\n", stderr);
     else event_stream_print_refusal(&traced->stream, trace->client);
-    if (status == 503 && trace->pipelines_count > 1) fputs("perun trace: each pipeline takes a stream: name one of them\n", stderr);
+    if (status == 503 && trace->pipelines_count > 1) fputs("perun trace: each traced pipeline uses one event stream; try tracing a single pipeline\n", stderr);
     trace->exit_code = EXIT_FAILED;
     trace->is_over = true;
 }
@@ -297,7 +305,8 @@ static void on_end(void *arg)
     struct trace *trace = traced->trace;
     size_t servers = trace->client->options->servers.count;
     unsigned status = traced->stream.status;
-    bool is_refused = status != 0 && !traced->stream.has_events, is_last = traced->failures > servers;          /* twice: one may just be closing */
+    /* Allow one extra attempt, because an earlier stream may still be closing. */
+    bool is_refused = status != 0 && !traced->stream.has_events, is_last = traced->failures > servers;
     traced->server = (traced->server + 1) % servers;
     if (trace->is_over || trace->is_other) return;
     if (is_refused && status == 404) {
@@ -305,7 +314,7 @@ static void on_end(void *arg)
     } else if (is_refused && (status == 200 ? traced->stream.received.length > 0 : status != 503 || is_last)) {
         fail(traced);
     } else if (!is_refused && !traced->is_interrupted) {
-        say(traced, NULL, "the coordinator does not answer; trying %s", servers > 1 ? "the others" : "again");
+        say(traced, NULL, "the coordinator is not responding; trying %s", servers > 1 ? "another coordinator" : "again");
         trace->has_gap = traced->is_interrupted = true;
     }
 }
@@ -317,12 +326,12 @@ static void open_stream(struct traced *traced)
     client_append_pipeline(&path, trace->group, traced->name);
     text_append_format(&path, "/trace?operator=%" PRIu64 "%s", trace->options->line, trace->options->fate == NULL ? "" : "&fate=");
     if (trace->options->fate != NULL) client_append_segment(&path, trace->options->fate);
-    traced->failures++;                                      /* until the first event */
+    traced->failures++; /* Reset when the first event arrives. */
     traced->stream = (struct event_stream){ .on_event = on_event, .on_end = on_end, .arg = traced, .received = traced->stream.received };
     event_stream_open(&traced->stream, trace->client, traced->server, text_builder_cstr(&path));
 }
 
-/* Returns whether one of them ran at the end. */
+/* Closes all streams and prints the buffered output. Returns true if any traced pipeline was still running. */
 static bool close_streams(struct trace *trace)
 {
     bool is_running = false;
@@ -359,9 +368,9 @@ static int work(struct client *client, char *const *arguments)
     const struct trace_options *options = container_of(client->options, struct trace_options, client);
     uint32_t fates;
     bool is_running = false;
-    if (options->fate != NULL && !fate_parse_list(text_of(options->fate), &fates)) return command_usage("trace", "--fate takes " FATE_LIST);
-    if (options->seconds < 0) return command_usage("trace", "--for takes seconds, not less than 0");
-    static struct trace trace;                               /* a signal may come as long as the loop lives */
+    if (options->fate != NULL && !fate_parse_list(text_of(options->fate), &fates)) return command_usage("trace", "invalid --fate; valid values are " FATE_LIST);
+    if (options->seconds < 0) return command_usage("trace", "--for must not be negative");
+    static struct trace trace; /* Static, because the signal callback can run until the event loop is closed. */
     trace = (struct trace){ .client = client, .options = options, .group = arguments[0], .began_ms = clock_monotonic_ms() };
     net_loop_on_signal(client->loop, on_signal, &trace);
     while (trace.exit_code == EXIT_DONE && !trace.is_over) {
@@ -380,6 +389,6 @@ static int work(struct client *client, char *const *arguments)
 int cmd_trace(int argc, char **argv)
 {
     static const struct client_command command = { .name = "trace", .rows = option_rows, .rows_count = ARRAY_COUNT(option_rows), .arguments_count = 2,
-                                                   .optional_count = 1, .usage = "name a group, and one of its pipelines if not all are meant", .work = work };
+                                                   .optional_count = 1, .usage = "expected a group name, optionally followed by a pipeline name", .work = work };
     return client_run(&command, &(struct trace_options){ 0 }, argc, argv);
 }

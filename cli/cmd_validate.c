@@ -1,4 +1,4 @@
-/* perun validate FILE: the cluster's opinion of a program, with its connectors known. */
+/* Implements `perun validate`, which has a coordinator check a program against the cluster's connectors. */
 #include <stdlib.h>
 
 #include "cli/client.h"
@@ -30,6 +30,6 @@ static int validate(struct client *client, char *const *arguments)
 int cmd_validate(int argc, char **argv)
 {
     static const struct client_command command = { .name = "validate", .arguments_count = 1,
-                                                   .usage = "name one program file", .work = validate };
+                                                   .usage = "expected one program file", .work = validate };
     return client_run(&command, &(struct client_options){ 0 }, argc, argv);
 }

@@ -1,4 +1,5 @@
-/* perun history GROUP and perun rollback GROUP: the versions of a group, and an earlier one again. */
+/* Implements `perun history`, which lists the versions of a group, and `perun rollback`, which restores an earlier
+ * version. */
 #include "cli/client.h"
 #include "cli/table.h"
 
@@ -7,7 +8,7 @@ struct rollback_options {
     uint64_t version;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct rollback_options, version, "to", U64, "0", "which one; 0: the one before the present one")
+    OPTION_ROW(struct rollback_options, version, "to", U64, "0", "version to roll back to; 0 selects the previous version")
 };
 
 static int get_versions(struct client *client, const char *group, struct client_answer *answer)
@@ -29,7 +30,7 @@ static int history(struct client *client, char *const *arguments)
         client_print_body(&answer);
         return EXIT_DONE;
     }
-    table_open(&table, "VERSION|BY|STATE|ACTOR|AT");
+    table_open(&table, "VERSION|ACTION|STATE|ACTOR|TIME");
     for (const struct json *v = json_first(json_get(answer.json, "versions")); v != NULL; v = json_next(v)) {
         table_cell(&table, "%llu", (unsigned long long)json_u64_or(v, "version", 0));
         table_cell(&table, "%s", json_text_or(v, "action", ""));
@@ -41,7 +42,7 @@ static int history(struct client *client, char *const *arguments)
     return EXIT_DONE;
 }
 
-/* 0: there is none. */
+/* Returns the newest earlier version that was not rolled back, or 0 if there is none. */
 static uint64_t version_before(const struct json *history)
 {
     uint64_t current = json_u64_or(history, "current", 0), before = 0;
@@ -61,7 +62,7 @@ static int rollback(struct client *client, char *const *arguments)
     int exit_code = version > 0 ? EXIT_DONE : get_versions(client, arguments[0], &versions);
     if (exit_code != EXIT_DONE) return exit_code;
     if (version == 0 && (version = version_before(versions.json)) == 0) {
-        fprintf(stderr, "perun rollback: group %s has no version before the present one\n", arguments[0]);
+        fprintf(stderr, "perun rollback: group %s has no previous version\n", arguments[0]);
         return EXIT_FAILED;
     }
     text_append_cstr(&path, "/pipeline-groups/");
@@ -73,20 +74,20 @@ static int rollback(struct client *client, char *const *arguments)
     if (exit_code != EXIT_DONE) return exit_code;
     const char *status = json_text_or(answer.json, "status", "");
     if (client_is_json_output(client)) client_print_body(&answer);
-    else printf("group %s: version %llu is back as version %llu, %s\n", arguments[0], (unsigned long long)version,
+    else printf("group %s: restored version %llu as version %llu, %s\n", arguments[0], (unsigned long long)version,
                 (unsigned long long)json_u64_or(answer.json, "version", 0), status);
     return client->options->wait == 0 || strcmp(status, "running") == 0 ? EXIT_DONE : strcmp(status, "deploying") == 0 ? EXIT_WAITED_IN_VAIN : EXIT_FAILED;
 }
 
 int cmd_history(int argc, char **argv)
 {
-    static const struct client_command command = { .name = "history", .arguments_count = 1, .usage = "name a group", .work = history };
+    static const struct client_command command = { .name = "history", .arguments_count = 1, .usage = "expected a group name", .work = history };
     return client_run(&command, &(struct client_options){ 0 }, argc, argv);
 }
 
 int cmd_rollback(int argc, char **argv)
 {
     static const struct client_command command = { .name = "rollback", .rows = option_rows, .rows_count = ARRAY_COUNT(option_rows), .arguments_count = 1,
-                                                   .usage = "name a group", .work = rollback };
+                                                   .usage = "expected a group name", .work = rollback };
     return client_run(&command, &(struct rollback_options){ 0 }, argc, argv);
 }

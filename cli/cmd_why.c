@@ -1,5 +1,5 @@
-/* perun why GROUP PIPELINE EVENTS: the program that runs, with what it remembers now, gets the events here. Nothing is published, and the pipeline does
- * not notice. */
+/* Implements `perun why`, which fetches the program and current state of a deployed pipeline and simulates events
+ * against them locally. Nothing is published, and the deployed pipeline is not affected. */
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -10,7 +10,7 @@
 #include "cli/spec_file.h"
 #include "common/base/clock.h"
 
-/* With `rest` behind its path. */
+/* Sends a request to the pipeline's API path followed by `suffix`. */
 static int ask_pipeline(struct client *client, char *const *arguments, enum http_method method, const char *rest, struct client_answer *out)
 {
     OWNED(text_builder) path = { 0 };
@@ -19,7 +19,8 @@ static int ask_pipeline(struct client *client, char *const *arguments, enum http
     return client_do(client, method, text_builder_cstr(&path), method == HTTP_POST ? "{}" : NULL, out);
 }
 
-/* The version that runs may be another one than that of the group. `as` borrows from *version. */
+/* Fetches the program version that the pipeline is running, which may differ from the group's latest version. `context`
+ * borrows strings from *version. */
 static int fetch_program(struct client *client, char *const *arguments, struct client_answer *version, struct simulated *as)
 {
     OWNED(client_answer) placement = { 0 };
@@ -33,14 +34,15 @@ static int fetch_program(struct client *client, char *const *arguments, struct c
     if (exit_code != EXIT_DONE) return exit_code;
     struct text name, replica;
     uint64_t number = 0;
-    if (text_cut(text_of(arguments[1]), '#', &name, &replica)) (void)!text_parse_u64(replica, UINT32_MAX, &number);       /* "px#1" is a replica of px */
+    /* The name "px#1" means replica 1 of the pipeline px. */
+    if (text_cut(text_of(arguments[1]), '#', &name, &replica)) (void)!text_parse_u64(replica, UINT32_MAX, &number);
     const struct json *pipeline = spec_find_pipeline(json_get(version->json, "spec"), name);
     as->replica = (uint32_t)number;
     as->replicas = (uint32_t)json_u64_or(pipeline, "replicas", 1);
     as->partition_key = json_text_or(pipeline, "partition_key", NULL);
     as->source = json_text_or(pipeline, "source", NULL);
     if (as->source != NULL) return EXIT_DONE;
-    fprintf(stderr, "perun why: the program of %s/%s cannot be read\n", arguments[0], arguments[1]);
+    fprintf(stderr, "perun why: cannot read the program of %s/%s\n", arguments[0], arguments[1]);
     return EXIT_FAILED;
 }
 
@@ -63,8 +65,9 @@ static int ask_one(struct client *client, char *const *arguments)
     return simulate_with(ARRAY_COUNT(simulate), simulate, &as);
 }
 
-/* ---- a pipeline with replicas: each is asked ---- */
-/* 0: it has none, or is none. Its group knows; what keeps the group from saying so is told when the pipeline is asked. */
+/* ---- Pipelines with replicas: each replica is simulated separately ---- */
+/* Counts the replicas of the pipeline. The count is 0 if the pipeline is not replicated or does not exist. HTTP errors
+ * are ignored here, because the later request for the pipeline reports them. */
 static int count_replicas(struct client *client, char *const *arguments, uint32_t *out)
 {
     OWNED(text_builder) path = { 0 };
@@ -79,7 +82,8 @@ static int count_replicas(struct client *client, char *const *arguments, uint32_
     return exit_code;
 }
 
-/* What can be read only once becomes a file, and that the standard input. */
+/* Copies a non-seekable input to a temporary file and makes that file stdin, so that it can be reread for each
+ * replica. */
 static bool keep_as_input(const char *path)
 {
     OWNED(text_builder) events = { 0 };
@@ -87,7 +91,7 @@ static bool keep_as_input(const char *path)
     FILE *copy = tmpfile();
     bool is_kept = copy != NULL && fwrite(text_builder_cstr(&events), 1, events.length, copy) == events.length && fflush(copy) == 0 &&
                    dup2(fileno(copy), STDIN_FILENO) >= 0;
-    if (!is_kept) perror("perun why: no temporary file for the events");
+    if (!is_kept) perror("perun why: cannot create a temporary file for the events");
     if (copy != NULL) fclose(copy);
     return is_kept;
 }
@@ -114,6 +118,6 @@ static int why(struct client *client, char *const *arguments)
 int cmd_why(int argc, char **argv)
 {
     static const struct client_command command = { .name = "why", .arguments_count = 3, .work = why, .is_text = true,
-                                                   .usage = "name a group, one of its pipelines and a file of events (- is standard input)" };
+                                                   .usage = "expected a group name, a pipeline name and an events file (- for standard input)" };
     return client_run(&command, &(struct client_options){ 0 }, argc, argv);
 }

@@ -1,4 +1,4 @@
-/* perun server (alias worker): options, then the composition root. */
+/* Implements `perun worker` (alias `perun server`), which parses the options and starts the worker daemon. */
 #include "cli/commands.h"
 #include "worker/node.h"
 
@@ -13,8 +13,8 @@ int cmd_worker(int argc, char **argv)
     struct worker_options options = { 0 };
     OWNED(option_rest) rest = { 0 };
     int exit_code = EXIT_DONE;
-    if (!command_options("server", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code)) return exit_code;
-    if (rest.positional_count > 0) exit_code = command_usage("server", "no argument '%s' is taken", rest.positional[0]);
+    if (!command_options("worker", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code)) return exit_code;
+    if (rest.positional_count > 0) exit_code = command_usage("worker", "unexpected argument '%s'", rest.positional[0]);
     else exit_code = worker_main(&options);
     options_free(option_rows, ARRAY_COUNT(option_rows), &options);
     return exit_code;

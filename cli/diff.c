@@ -1,3 +1,4 @@
+/* Compares spec files with the objects in the cluster and prints the differences. */
 #include "cli/diff.h"
 
 #include "cli/line_diff.h"
@@ -5,7 +6,7 @@
 #include "common/base/mem.h"
 #include "common/vpl/secrets.h"
 
-/* ---- values ---- */
+/* ---- Values ---- */
 static void append_json(struct text_builder *out, const struct json *value)
 {
     struct json_writer w = json_writer_of(out);
@@ -13,7 +14,8 @@ static void append_json(struct text_builder *out, const struct json *value)
     else json_put_value(&w, value);
 }
 
-/* What is not said, null, empty, and one replica, or none, are one and the same. */
+/* Returns true if a value is equivalent to omitting the field. This covers null, empty values and a replica count of 0
+ * or 1. */
 static bool is_default(const struct json *value)
 {
     struct text text;
@@ -24,7 +26,7 @@ static bool is_default(const struct json *value)
     return (json_is(value, JSON_ARRAY) || json_is(value, JSON_OBJECT)) && json_count(value) == 0;
 }
 
-/* "replicas: 1 -> 3"; false: they are equal. */
+/* Appends a line such as "replicas: 1 -> 3". Returns false and appends nothing if the values are equivalent. */
 static bool diff_value(const struct json *before, const struct json *after, const char *name, const char *indent, struct text_builder *out)
 {
     if (json_equal(before, after) || (is_default(before) && is_default(after))) return false;
@@ -36,7 +38,7 @@ static bool diff_value(const struct json *before, const struct json *after, cons
     return true;
 }
 
-/* ---- connectors ---- */
+/* ---- Connectors ---- */
 static int get(struct client *client, const char *collection, const char *name, const char *rest, struct client_answer *answer)
 {
     OWNED(text_builder) path = { 0 };
@@ -50,7 +52,7 @@ static int get(struct client *client, const char *collection, const char *name, 
     return client_outcome(answer);
 }
 
-/* As the cluster shows it: all parameters are texts there, and passwords "***". */
+/* Appends a parameter in the form that the API returns, as a string with passwords masked as "***". */
 static void append_shown(struct text_builder *out, const char *type, const struct json *param)
 {
     OWNED(text_builder) json = { 0 };
@@ -78,7 +80,7 @@ static bool has_hidden(const struct client_answer *answer)
     return answer->body != NULL && strstr(answer->body, "***") != NULL;
 }
 
-/* What the coordinator would make of it. A viewer may not ask that: then *plan stays empty. */
+/* Requests a dry run of the connector change. Leaves *plan empty if the API key has only the viewer role. */
 static int try_connector(struct client *client, const struct spec_item *item, bool is_new, struct client_answer *plan)
 {
     OWNED(text_builder) path = { 0 };
@@ -91,7 +93,7 @@ static int try_connector(struct client *client, const struct spec_item *item, bo
         spec_item_print_refusal(client, item, plan);
         return client_outcome(plan);
     }
-    fprintf(stderr, "perun: connector %s is not checked, and its users are not named: that needs an operator's key\n",
+    fprintf(stderr, "perun: connector %s: an operator key is required to validate it and list affected pipelines\n",
             item->name);
     client_answer_free(plan);
     return EXIT_DONE;
@@ -107,7 +109,7 @@ static void append_users(struct text_builder *out, const struct json *rolled)
     for (const struct json *one = json_first(rolled); one != NULL; one = json_next(one))
         if (json_as_text(one, &name) == 0) names[count++] = name.data;
     qsort((void *)names, count, sizeof *names, compare_names);
-    for (size_t i = 0; i < count; i++) text_append_format(out, "  pipeline %s: starts anew with it, and keeps what it remembers\n", names[i]);
+    for (size_t i = 0; i < count; i++) text_append_format(out, "  pipeline %s: will restart with the new settings and keep its state\n", names[i]);
     free((void *)names);
 }
 
@@ -125,19 +127,20 @@ static int diff_connector(struct client *client, const struct spec_item *item, c
         diff_params(json_get(there.json, "params"), json_get(wanted, "params"), json_text_or(wanted, "connector_type", ""), &out);
     }
     const struct json *rolled = json_get(plan.json, "rolled_pipelines");
-    if (out.length == 0 && json_count(rolled) > 0) text_append_cstr(&out, "  a password, or an earlier change that was taken back\n");
+    if (out.length == 0 && json_count(rolled) > 0) text_append_cstr(&out, "  a password changed, or a change that was rolled back will be retried\n");
     append_users(&out, rolled);
     sum->changes += is_new || out.length > 0;
     sum->new_connectors += is_new;
     sum->changed_connectors += out.length > 0;
-    printf("connector %s: %s%s\n%s", item->name, is_new ? "new" : out.length > 0 ? "changes" : "up to date",
+    printf("connector %s: %s%s\n%s", item->name, is_new ? "new" : out.length > 0 ? "changed" : "up to date",
            has_hidden(&there) && json_count(rolled) == 0 ? " (passwords are not compared)" : "", text_builder_cstr(&out));
     spec_item_warn_of_loss(item, wanted);
     return EXIT_DONE;
 }
 
-/* ---- groups ---- */
-static const char *const settings[] = { "worker_affinity", "worker_selector", "replicas", "partition_key", "state" };       /* of a pipeline */
+/* ---- Groups ---- */
+/* The pipeline settings that are compared. */
+static const char *const settings[] = { "worker_affinity", "worker_selector", "replicas", "partition_key", "state" };
 
 #define NO_WORKER "no worker"
 
@@ -148,7 +151,7 @@ static bool is_of(const struct json *placement, const char *pipeline)
     return text_is(name, pipeline);
 }
 
-/* "w1, w2", of all its replicas. */
+/* Appends the workers of all replicas of a pipeline, such as "w1, w2". */
 static void append_workers(struct text_builder *out, const struct json *placements, const char *pipeline)
 {
     for (const struct json *p = json_first(placements); p != NULL; p = json_next(p)) {
@@ -158,9 +161,10 @@ static void append_workers(struct text_builder *out, const struct json *placemen
 }
 
 struct group_diff {
-    const struct json *before, *after;       /* specs; `before` NULL: there is no such group */
-    const struct json *running, *planned;    /* placements */
-    const struct json *plan;                 /* the coordinator says what changes, and here it is put into words; NULL: it cannot say yet */
+    const struct json *before, *after; /* Current and desired group specs. `before` is NULL for a new group. */
+    const struct json *running, *planned; /* Current and planned placements. */
+    /* The coordinator's plan for the update. NULL if the group uses connectors that do not exist yet. */
+    const struct json *plan;
     struct text_builder out;
     bool has_changes, do_connectors_change;
 };
@@ -171,22 +175,22 @@ static void append_effect(struct group_diff *diff, const char *pipeline, const s
     append_workers(&from, diff->running, pipeline);
     append_workers(&to, diff->planned != NULL ? diff->planned : diff->running, pipeline);
     const char *before = text_builder_cstr(&from), *after = text_builder_cstr(&to);
-    if (strcmp(after, NO_WORKER) == 0) text_append_cstr(&diff->out, "waits for a worker that fits");
-    else if (!json_bool_or(effect, "moves", false)) text_append_format(&diff->out, "starts anew on %s", after);
-    else text_append_format(&diff->out, "moves from %s to %s", before, after);
-    const char *kept = json_bool_or(effect, "keeps_state", false) ? "its streams keep what they remember" : "something that it remembers is lost";
+    if (strcmp(after, NO_WORKER) == 0) text_append_cstr(&diff->out, "will wait for an eligible worker");
+    else if (!json_bool_or(effect, "moves", false)) text_append_format(&diff->out, "will restart on %s", after);
+    else text_append_format(&diff->out, "will migrate from %s to %s", before, after);
+    const char *kept = json_bool_or(effect, "keeps_state", false) ? "its state will be kept" : "some of its state will be reset";
     if (has_other_replicas && diff->do_connectors_change && json_bool_or(effect, "keeps_state", false))
-        kept = "what it remembers may be lost: apply the connectors first, and ask again";
+        kept = "its state may be reset (apply the connectors first, then run diff again)";
     if (json_bool_or(effect, "has_state", false)) text_append_format(&diff->out, "; %s", kept);
 }
 
-/* A change that neither its lines nor its settings show. */
+/* Describes a change that is not visible in the diff of the program or its settings. */
 static const char *hidden_change(const char *change)
 {
-    static const char *const words[][2] = { { "program", "a password" }, { "settings", "the dead letter of its group" }, { "connector", "a connector" } };
+    static const char *const words[][2] = { { "program", "a password changed" }, { "settings", "the group's dead_letter changed" }, { "connector", "a connector changed" } };
     for (size_t i = 0; i < ARRAY_COUNT(words); i++)
         if (strcmp(change, words[i][0]) == 0) return words[i][1];
-    return "an earlier update, which it has not finished";
+    return "an earlier update has not finished";
 }
 
 static uint64_t replicas_of(const struct json *pipeline)
@@ -208,15 +212,15 @@ static void diff_pipeline(struct group_diff *diff, const struct json *now)
     struct text before = text_of(json_text_or(old, "source", ""));
     vpl_append_shown(&shown, text_of(json_text_or(now, "source", "")));
     bool is_same = text_equal(before, text_builder_view(&shown));
-    if (!is_same && !line_diff(before, text_builder_view(&shown), "    ", &changes)) text_append_cstr(&changes, "    the end of its last line\n");
+    if (!is_same && !line_diff(before, text_builder_view(&shown), "    ", &changes)) text_append_cstr(&changes, "    the final newline changed\n");
     for (size_t i = 0; i < ARRAY_COUNT(settings); i++) (void)diff_value(json_get(old, settings[i]), json_get(now, settings[i]), settings[i], "    ", &changes);
     const struct json *effect = spec_find_pipeline(diff->plan, text_of(name));
     const char *change = json_text_or(effect, "change", "");
     if (effect == NULL ? changes.length == 0 : *change == '\0' && !json_bool_or(effect, "restarts", false)) return;
     if (changes.length == 0) text_append_format(&changes, "    %s\n", hidden_change(change));
-    text_append_format(&diff->out, "  pipeline %s: changes, and ", name);
+    text_append_format(&diff->out, "  pipeline %s: changed, ", name);
     if (json_bool_or(effect, "restarts", true)) append_effect(diff, name, effect, replicas_of(old) != replicas_of(now));
-    else text_append_cstr(&diff->out, "goes on as it runs");
+    else text_append_cstr(&diff->out, "will keep running");
     text_append_format(&diff->out, "\n%s", text_builder_cstr(&changes));
     diff->has_changes = true;
 }
@@ -234,19 +238,20 @@ static void diff_specs(struct group_diff *diff)
     for (const struct json *now = json_first(json_get(diff->after, "pipelines")); now != NULL; now = json_next(now)) diff_pipeline(diff, now);
     for (const struct json *old = json_first(json_get(diff->before, "pipelines")); old != NULL; old = json_next(old)) {
         if (spec_find_pipeline(diff->after, text_of(json_text_or(old, "name", ""))) != NULL) continue;
-        text_append_format(&diff->out, "  pipeline %s: gone\n", json_text_or(old, "name", ""));
+        text_append_format(&diff->out, "  pipeline %s: removed\n", json_text_or(old, "name", ""));
         diff->has_changes = true;
     }
     if (diff->before == NULL) return;
     if (!diff->has_changes && !has_same_order(diff->before, diff->after)) {
-        text_append_cstr(&diff->out, "  its pipelines stand in another order\n");
+        text_append_cstr(&diff->out, "  the order of the pipelines changed\n");
         diff->has_changes = true;
     }
     diff->has_changes |= diff_value(json_get(diff->before, "routes"), json_get(diff->after, "routes"), "routes", "  ", &diff->out);
     diff->has_changes |= diff_value(json_get(diff->before, "dead_letter"), json_get(diff->after, "dead_letter"), "dead_letter", "  ", &diff->out);
 }
 
-/* What is stored, with its settings: the group itself shows programs only. */
+/* Fetches the full spec of the group's current version from its history. The group resource itself has the programs but
+ * not their settings. */
 static int get_version(struct client *client, const char *name, const struct client_answer *group, struct client_answer *version)
 {
     char rest[64];
@@ -273,7 +278,7 @@ static int diff_group(struct client *client, const struct spec_item *item, const
     bool is_early = exit_code == EXIT_DONE && sum->new_connectors > 0 && plan.status == 422 &&
                     diff_lacks_connectors_only(json_get(plan.json, "diagnostics"));
     if (is_early) {
-        fprintf(stderr, "perun: group %s can be checked when the new connectors are there\n", item->name);
+        fprintf(stderr, "perun: group %s cannot be checked until the new connectors exist\n", item->name);
         client_answer_free(&plan);
     } else if (exit_code == EXIT_DONE && client_outcome(&plan) != EXIT_DONE) {
         spec_item_print_refusal(client, item, &plan);
@@ -287,7 +292,7 @@ static int diff_group(struct client *client, const struct spec_item *item, const
     diff_specs(&diff);
     diff.has_changes = json_bool_or(plan.json, "changes", diff.has_changes);
     sum->changes += diff.has_changes;
-    printf("group %s: %s%s\n%s", item->name, diff.before == NULL ? "new" : diff.has_changes ? "changes" : "up to date",
+    printf("group %s: %s%s\n%s", item->name, diff.before == NULL ? "new" : diff.has_changes ? "changed" : "up to date",
            has_hidden(&version) && !json_bool_or(plan.json, "compares_passwords", false) ? " (passwords are not compared)" : "", text_builder_cstr(&diff.out));
     text_builder_free(&diff.out);
     fflush(stdout);
@@ -299,7 +304,8 @@ int diff_item(struct client *client, const struct spec_item *item, struct diff_s
 {
     struct json *wanted = NULL;
     struct json_error why;
-    if (json_parse(&wanted, text_of(item->body), &why) != 0) return EXIT_FAILED;         /* it was written by us */
+    /* Not expected to fail, because spec_file.c generated this JSON. */
+    if (json_parse(&wanted, text_of(item->body), &why) != 0) return EXIT_FAILED;
     int exit_code = item->is_connector ? diff_connector(client, item, wanted, sum) : diff_group(client, item, wanted, sum);
     json_free(wanted);
     return exit_code;

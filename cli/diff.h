@@ -1,15 +1,18 @@
-/* What `apply` would change, printed: of connectors, of groups, and of programs line by line. */
+/* Prints the changes that `perun apply` would make to connectors, groups and programs. Main thread only. */
 #pragma once
 
 #include "cli/client.h"
 #include "cli/spec_file.h"
 
 struct diff_sum {
-    size_t changes;                          /* items that would change */
-    size_t new_connectors;                   /* groups behind them cannot be checked before these are there */
-    size_t changed_connectors;               /* the plan of a group behind them is made with what they are now */
+    size_t changes; /* Number of items that would change. */
+    size_t new_connectors; /* Connectors to be created. Groups that use them cannot be fully checked yet. */
+    /* Connectors to be updated. Groups are still planned with the current connector settings. */
+    size_t changed_connectors;
 };
-/* EXIT_DONE, or an exit code with the reason printed: the item would be refused. */
+/* Prints the changes for one item and updates *summary. Returns EXIT_OK, or prints an error and returns another exit
+ * code if the item would be rejected. */
 int diff_item(struct client *client, const struct spec_item *item, struct diff_sum *sum);
-/* The programs of a group whose connectors are about to be made can be checked but for these. */
+/* Returns true if the only errors in `diagnostics` are unknown connectors. Such errors are expected when the same files
+ * create those connectors. */
 bool diff_lacks_connectors_only(const struct json *diagnostics);

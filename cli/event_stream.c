@@ -1,9 +1,10 @@
+/* Parses a stream of server-sent events. */
 #include "cli/event_stream.h"
 
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 
-/* "id: 7\nevent: NAME\ndata: JSON", or a comment. */
+/* Parses and dispatches one message, such as "id: 7\nevent: NAME\ndata: JSON". Comments only count as activity. */
 static void take_block(struct event_stream *stream, struct text block)
 {
     struct stream_event event = { .name = TEXT("") };
@@ -34,7 +35,7 @@ static void on_piece(void *arg, struct text piece)
         take_block(stream, text_slice(received->data + taken, (size_t)(end - received->data) - taken));
         taken = (size_t)(end - received->data) + 2;
     }
-    memmove(received->data, received->data + taken, received->length - taken + 1);          /* with its 0 */
+    memmove(received->data, received->data + taken, received->length - taken + 1); /* Include the terminating NUL. */
     received->length -= taken;
 }
 

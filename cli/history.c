@@ -1,3 +1,4 @@
+/* Pages through the cluster history and formats its events. */
 #include "cli/history.h"
 
 #include <inttypes.h>

@@ -1,13 +1,15 @@
-/* The history of the cluster as the commands show it. */
+/* Reads and formats the cluster's event history. Main thread only. */
 #pragma once
 
 #include "cli/client.h"
 
-/* Calls visit for each event behind *since, oldest first, page by page; *since is then the last index. `last` 0: all; else the newest so
- * many at most. `subject` NULL: of anything. EXIT_DONE or an exit code, with the reason printed. */
+/* Calls `visit` for each event after index *since, oldest first, and advances *since to the last index read. A nonzero
+ * `last` limits the result to that many of the newest events. A non-NULL `subject` selects the events of one object.
+ * Returns EXIT_OK, or prints an error and returns another exit code. */
 int history_each(struct client *client, uint64_t *since, uint64_t last, const char *subject, void (*visit)(void *arg, const struct json *event),
                  void *arg);
-/* "worker w1"; a migration is told of by its pipeline: "pipeline alerts/hot". */
+/* Appends the subject of an event, such as "worker w1". A migration is identified by its pipeline, such as "pipeline
+ * alerts/hot". */
 void history_append_subject(struct text_builder *out, const struct json *event);
-/* What happened, in words: the cause, and of a migration the way it goes. Empty if there is nothing to say. */
+/* Appends the reason for an event, if it has one. For a migration, also appends the source and target workers. */
 void history_append_why(struct text_builder *out, const struct json *event);

@@ -1,3 +1,4 @@
+/* Reads input files and resolves relative paths. */
 #include "cli/input.h"
 
 #include <fcntl.h>

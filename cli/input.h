@@ -1,12 +1,13 @@
-/* Files named on the command line. */
+/* Reads files given on the command line. */
 #pragma once
 
 #include "common/base/file.h"
 
-#define INPUT_BYTES_MAX (64u << 20)      /* more is no file for this program */
+#define INPUT_BYTES_MAX (64u << 20) /* Maximum size of an input file that is read into memory. */
 
-/* Appends the whole file ("-" is standard input) with whatever bytes are in it to *out, which the caller frees in any case. If that fails, the
- * reason was printed. */
+/* Appends the raw contents of a file to *out. The path "-" means stdin. On failure, prints a message and returns an
+ * error code. The caller frees *out in either case. */
 MUST_CHECK int input_read(const char *path, size_t bytes_max, struct text_builder *out);
-/* The path of `name` next to the file `sibling`, or `name` itself if it is absolute; the caller owns it. */
+/* Resolves `name` relative to the directory that contains `sibling`. An absolute name is copied unchanged. The caller
+ * frees the result. */
 char *input_beside(const char *sibling, const char *name);

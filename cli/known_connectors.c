@@ -1,3 +1,4 @@
+/* Converts connector definitions from JSON to the form that the compiler uses. */
 #include "cli/known_connectors.h"
 
 #include "cli/client.h"
@@ -29,7 +30,7 @@ static void add(void *arg, const struct json *item)
     known->items[known->count++] = connector;
 }
 
-/* A file for apply may have groups beside its connectors, or in documents of their own. */
+/* Adds the connectors in one document. Other content is ignored, because a spec file may also contain groups. */
 static int add_document(void *arg, const struct json *root)
 {
     struct known_connectors *known = arg;
@@ -46,7 +47,7 @@ static int read_known(struct known_connectors *known, const char *path)
     if (input_read(path, INPUT_BYTES_MAX, &source) != 0) return EXIT_FAILED;
     int rc = documents_each(text_builder_view(&source), add_document, known, &why);
     if (rc != 0) fprintf(stderr, "perun: %s:%u:%u: %s\n", path, why.line, why.column, why.message);
-    else if (!known->has_list) fprintf(stderr, "perun: %s: {\"connectors\":[...]} is needed, as `perun get connectors -o json` writes it\n", path);
+    else if (!known->has_list) fprintf(stderr, "perun: %s: expected {\"connectors\":[...]}, as written by `perun get connectors -o json`\n", path);
     return rc == 0 && known->has_list ? EXIT_DONE : EXIT_FAILED;
 }
 
@@ -63,7 +64,8 @@ static int ask_for_known(struct known_connectors *known, const struct known_opti
     int exit_code = client_open(&client, &asked);
     if (exit_code != EXIT_DONE) return exit_code;
     exit_code = known_connectors_ask(known, &client);
-    (void)client_close(&client, exit_code);            /* a program can be checked against what was known */
+    /* Ignore staleness, because a stale connector list is good enough to check a program. */
+    (void)client_close(&client, exit_code);
     return exit_code;
 }
 

@@ -1,10 +1,11 @@
-/* The connectors of the cluster, for commands that compile a program without it: from a file, or asked of a coordinator. */
+/* Loads the cluster's connector definitions from a file or a coordinator, for commands that compile a program locally.
+ * Main thread only. */
 #pragma once
 
 #include "cli/commands.h"
 #include "common/vpl/program.h"
 
-struct known_options {                       /* known_connectors.def */
+struct known_options { /* Values of the flags in known_connectors.def. */
     char *file;
     struct option_list servers;
     char *api_key;
@@ -16,14 +17,14 @@ struct known_options {                       /* known_connectors.def */
 struct known_connectors {
     struct vpl_connector *items;
     uint32_t count;
-    struct arena arena;                      /* of their texts and parameters */
-    bool has_list;                           /* the file had one, be it empty */
+    struct arena arena; /* Owns the strings and parameters of the connectors. */
+    bool has_list; /* The file contained a "connectors" array, possibly empty. */
 };
 
-/* Adds what is known to `vpl`, which borrows it; nothing without these flags. EXIT_DONE, or an exit code with the reason printed. The
- * caller frees *out in any case. */
+/* Loads connectors from the file and the coordinators given in `options`, if any. `vpl` borrows the result. Returns
+ * EXIT_OK, or prints an error and returns another exit code. The caller frees *out in either case. */
 int known_connectors_load(struct known_connectors *out, const struct known_options *options, struct vpl_options *vpl);
-/* Adds those that the cluster behind `client` has. */
 struct client;
+/* Fetches the cluster's connectors and appends them to *out. Returns an exit code. */
 int known_connectors_ask(struct known_connectors *out, struct client *client);
 void known_connectors_free(struct known_connectors *known);

@@ -1,10 +1,13 @@
+/* Computes and formats line-based diffs. */
 #include "cli/line_diff.h"
 
 #include <stdlib.h>
 
 #include "common/base/mem.h"
 
-#define COMMON_CELLS_MAX (16u << 20)         /* of the table below; beyond that all lines between the first and the last change are shown */
+/* Maximum size of the LCS table. For larger inputs, all lines between the first and the last change are shown as
+ * changed. */
+#define COMMON_CELLS_MAX (16u << 20)
 
 struct line_list lines_of(struct text text)
 {
@@ -28,12 +31,13 @@ struct same_ends lines_same_ends(struct line_list a, struct line_list b)
     return (struct same_ends){ head, tail };
 }
 
-struct marked {                              /* ' ', '-' or '+' */
+struct marked { /* A line of the diff, marked ' ', '-' or '+'. */
     char mark;
     struct text line;
 };
 
-/* Longest common subsequence (Hunt and McIlroy, 1976), in time a * b. */
+/* Marks each line as unchanged, removed or added, using the longest common subsequence (Hunt and McIlroy, 1976). Takes
+ * O(a.count * b.count) time. */
 static size_t mark_changes(struct line_list a, struct line_list b, struct marked *out)
 {
     size_t width = b.count + 1, count = 0;
@@ -64,7 +68,8 @@ bool line_diff(struct text before, struct text after, const char *indent, struct
 {
     struct line_list a = lines_of(before), b = lines_of(after);
     struct same_ends same = lines_same_ends(a, b);
-    size_t first = same.head > 0 ? same.head - 1 : 0, rest = same.tail > 0 ? same.tail - 1 : 0;              /* one line around them */
+    /* Keep one line of context on each side. */
+    size_t first = same.head > 0 ? same.head - 1 : 0, rest = same.tail > 0 ? same.tail - 1 : 0;
     struct line_list from = { a.items + first, a.count - first - rest }, to = { b.items + first, b.count - first - rest };
     struct marked *marked = mem_zalloc_array(from.count + to.count + 1, sizeof *marked);
     size_t count = mark_changes(from, to, marked);

@@ -1,18 +1,20 @@
-/* Two texts, line by line. */
+/* Compares two strings line by line. */
 #pragma once
 
 #include "common/base/text.h"
 
-struct line_list {                           /* without their ends; the lines are borrowed, `items` is the caller's */
+/* Lines without their newlines. The lines point into the original string. The caller frees `items`. */
+struct line_list {
     struct text *items;
     size_t count;
 };
 struct line_list lines_of(struct text text);
 
-struct same_ends {                           /* how many lines both begin and end with; none counts twice */
+struct same_ends { /* Number of lines in the common prefix and the common suffix. The two never overlap. */
     size_t head, tail;
 };
 struct same_ends lines_same_ends(struct line_list a, struct line_list b);
 
-/* Changed lines with "-" and "+" in front, and one line around them. False: no line differs. */
+/* Appends a diff to *out, with changed lines marked "-" or "+" and one line of context. Returns false if no lines
+ * differ. */
 bool line_diff(struct text before, struct text after, const char *indent, struct text_builder *out);

@@ -1,3 +1,4 @@
+/* Reads an input in blocks of complete lines. */
 #include "cli/lines.h"
 
 #include <errno.h>
@@ -38,7 +39,7 @@ static void drop(struct text_builder *kept, size_t bytes)
     kept->length -= bytes;
 }
 
-/* What is left of a line that was cut is not looked at again. */
+/* Discards the remainder of a truncated line. */
 static void skip_rest_of_line(struct lines *lines)
 {
     const char *end = lines->kept.length == 0 ? NULL : memchr(lines->kept.data, '\n', lines->kept.length);
@@ -65,7 +66,8 @@ static int fill(struct lines *lines)
     return 0;
 }
 
-/* Editors and tools spread an event over lines, which then is alone in its file: nothing is handed out before its end. */
+/* Returns true if the input appears to start with pretty-printed JSON. Such an event must be the only one in its file,
+ * so it is buffered until the end of the input. */
 static bool begins_spread(const struct lines *lines)
 {
     struct text line, rest;
@@ -75,7 +77,7 @@ static bool begins_spread(const struct lines *lines)
     return line.length > 0 && (line.data[0] == '{' || line.data[0] == '[') && strchr("}];", line.data[line.length - 1]) == NULL;
 }
 
-/* No string of it holds a line feed. */
+/* Joins a valid multi-line JSON value into one line. This is safe because JSON strings cannot contain raw newlines. */
 static void join_spread(struct text_builder *kept)
 {
     struct json_error why;
@@ -84,7 +86,8 @@ static void join_spread(struct text_builder *kept)
         if (kept->data[i] == '\n') kept->data[i] = ' ';
 }
 
-/* Bytes up to the last line feed that is there; all of them at the end of the text or of an overlong line. */
+/* Returns the number of buffered bytes up to and including the last newline. Returns the full buffer length at the end
+ * of the input or if a line is too long. */
 static size_t whole_lines(struct lines *lines, size_t searched)
 {
     struct text_builder *kept = &lines->kept;

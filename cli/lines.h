@@ -1,4 +1,5 @@
-/* A file or standard input, read as blocks of whole lines while it arrives: memory does not grow with it. */
+/* Reads a file or stdin incrementally, in blocks of complete lines. Memory use does not depend on the input size. Not
+ * thread-safe. */
 #pragma once
 
 #include <signal.h>
@@ -7,23 +8,24 @@
 #include "common/base/text.h"
 
 #define LINES_BLOCK_BYTES (64u << 10)
-#define LINES_LINE_BYTES_MAX (4u << 20)  /* a line beyond this ends here; the rest of it is left out */
+#define LINES_LINE_BYTES_MAX (4u << 20) /* Longer lines are truncated. */
 
 struct lines {
-    const char *path;                    /* "-" is standard input */
-    const volatile sig_atomic_t *is_interrupted;     /* reading ends when it is set */
+    const char *path; /* "-" means stdin. */
+    const volatile sig_atomic_t *is_interrupted; /* Reading stops when this flag is set. */
     int fd;
-    struct text_builder kept;            /* the last block handed out, then what has no end yet */
-    size_t handed_out;                   /* bytes of `kept` */
+    struct text_builder kept; /* The block returned last, followed by any incomplete line. */
+    size_t handed_out; /* Length of the block returned last, in bytes. */
     bool is_at_end;
     bool is_in_long_line;
     uint64_t bytes_read;
-    uint64_t bytes_total;                /* of a regular file, else 0 */
+    uint64_t bytes_total; /* File size, or 0 if the input is not a regular file. */
 };
 
-/* ERR_IO: the reason was printed. *out is to be closed in any case. */
+/* Opens the input. On failure, prints a message and returns ERR_IO. The caller must close *out in either case. */
 MUST_CHECK int lines_open(struct lines *out, const char *path, const volatile sig_atomic_t *is_interrupted);
-/* The next lines, an event that is spread over lines as one; borrowed until the next call. ERR_NOT_FOUND at the end; ERR_CANCELED; ERR_IO: the
- * reason was printed. */
+/* Returns the next block of lines, which is valid until the next call. An input that consists of one multi-line JSON
+ * value is returned as a single line. Returns ERR_NOT_FOUND at the end of the input, ERR_CANCELED if interrupted, or
+ * ERR_IO after printing a message. */
 MUST_CHECK int lines_next(struct lines *lines, struct text *block);
 void lines_close(struct lines *lines);

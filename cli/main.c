@@ -1,4 +1,4 @@
-/* One multi-call binary: finds the command, reads the config file, runs the command. */
+/* Entry point of the perun binary. Parses the global flags, reads the config file and dispatches to a command. */
 #include <errno.h>
 #include <stdio.h>
 #include <unistd.h>
@@ -28,7 +28,7 @@ static const struct command_row rows[] = {
 #undef X
 };
 
-static struct map config;                /* flag -> char *, owned; filled before the command runs */
+static struct map config; /* Maps flag names to owned strings. Loaded before the command runs. */
 static bool has_config;
 
 const struct map *command_config(void)
@@ -40,7 +40,7 @@ void command_flush(void)
 {
     errno = 0;
     if (fflush(stdout) == 0 && !ferror(stdout)) return;
-    if (errno != EPIPE) fprintf(stderr, "perun: the output cannot be written%s%s\n", errno == 0 ? "" : ": ", errno == 0 ? "" : strerror(errno));
+    if (errno != EPIPE) fprintf(stderr, "perun: cannot write the output%s%s\n", errno == 0 ? "" : ": ", errno == 0 ? "" : strerror(errno));
     _exit(EXIT_FAILED);
 }
 
@@ -55,15 +55,15 @@ static void print_help(FILE *out)
 {
     const char *group = "";
     OWNED(text_builder) text = { 0 };
-    text_append_format(&text, "perun %s: event pipelines that do not stop\n\nusage: perun [-c|--config FILE] <command> [flags]\n", version_text());
+    text_append_format(&text, "perun %s: fault-tolerant complex event processing for MQTT\n\nusage: perun [-c|--config FILE] <command> [flags]\n", version_text());
     for (size_t i = 0; i < ARRAY_COUNT(rows); i++) {
         if (strcmp(group, rows[i].group) != 0) text_append_format(&text, "\n%s commands:\n", rows[i].group);
         group = rows[i].group;
         text_append_format(&text, "  %-12s %-30s  %s\n", rows[i].name, rows[i].arguments, rows[i].summary);
     }
-    text_append_cstr(&text, "\n'perun <command> --help' lists the flags of a command.\n"
-                            "exit codes: 0 done, 1 refused or failed, 2 usage, 3 no coordinator reachable, 4 waited in vain, 5 superseded,\n"
-                            "6 it differs (diff)\n");
+    text_append_cstr(&text, "\nRun 'perun <command> --help' to list the flags of a command.\n"
+                            "exit codes: 0 success, 1 rejected or failed, 2 usage error, 3 no coordinator reachable, 4 timed out, 5 superseded,\n"
+                            "6 differences found (diff)\n");
     screen_print(text_builder_view(&text), out);
 }
 
@@ -82,7 +82,7 @@ bool command_words_help(const char *command, int argc, char **argv)
     const struct command_row *row = find_row(command);
     if (argc == 0 || !is_help(argv[0])) return false;
     printf("usage: perun %s %s\n%s\n", command, row->arguments, row->summary);
-    if (strcmp(command, "completion") != 0) printf("\n'perun %s WORD --help' lists the flags of one of them.\n", command);
+    if (strcmp(command, "completion") != 0) printf("\nRun 'perun %s SUBCOMMAND --help' to list the flags of a subcommand.\n", command);
     return true;
 }
 
@@ -92,7 +92,7 @@ int command_usage(const char *command, const char *format, ...)
     va_start(args, format);
     fprintf(stderr, "perun %s: ", command);
     vfprintf(stderr, format, args);
-    fprintf(stderr, "\n'perun %s --help' shows how to use it\n", command);
+    fprintf(stderr, "\nRun 'perun %s --help' for usage.\n", command);
     va_end(args);
     return EXIT_USAGE;
 }
@@ -123,7 +123,7 @@ bool command_options(const char *command, const struct option *table, size_t cou
     if (rc != 0) {
         *exit_code = command_usage(command, "%s", text_builder_cstr(&text));
     } else if (rest->is_help) {
-        const struct command_row *row = find_row(command);       /* NULL: a part of one, as in `members add` */
+        const struct command_row *row = find_row(command); /* NULL for a subcommand such as `members add`. */
         text_append_format(&text, "usage: perun %s %s\n%s\n\n", command, row == NULL ? "[flags]" : row->arguments, row == NULL ? "" : row->summary);
         options_help(table, count, &text);
         screen_print(text_builder_view(&text), stdout);
@@ -134,7 +134,7 @@ bool command_options(const char *command, const struct option *table, size_t cou
     return goes_on;
 }
 
-/* A member of the config file as the text that the flag would have had. */
+/* Converts a config file value to the equivalent flag value. The caller frees the result. */
 static char *config_value(const struct json *value)
 {
     struct text_builder out = { 0 };
@@ -171,7 +171,7 @@ static int read_config(const char *path)
     int rc = documents_each(text_builder_view(&source), add_config, NULL, &why);
     if (rc != 0)
         fprintf(stderr, "perun: config file %s:%u:%u: %s\n", path, why.line, why.column,
-                why.message == NULL ? "a JSON object, or YAML, is needed: keys are flags without dashes" : why.message);
+                why.message == NULL ? "expected a JSON object or YAML mapping whose keys are flag names without the leading dashes" : why.message);
     has_config = rc == 0;
     return rc == 0 ? EXIT_DONE : EXIT_USAGE;
 }
@@ -182,7 +182,8 @@ static void free_config(void)
     map_free(&config);
 }
 
-/* Takes the flags in front of the command; returns the index of the command, or -1 when *exit_code is final. */
+/* Parses the flags before the command name and returns the index of that name. Returns -1 if the process should exit
+ * with *exit_code. */
 static int parse_global(int argc, char **argv, int *exit_code)
 {
     *exit_code = EXIT_USAGE;
@@ -202,7 +203,7 @@ static int parse_global(int argc, char **argv, int *exit_code)
             continue;
         }
         if (argument.length > 0 && argument.data[0] != '-') return i;
-        fprintf(stderr, "perun: unknown flag '%s' in front of the command\n", argv[i]);
+        fprintf(stderr, "perun: unknown flag '%s' before the command\n", argv[i]);
         return -1;
     }
     print_help(stderr);
@@ -215,13 +216,13 @@ static void say_no_command(const char *word)
     OWNED(text_builder) hint = { 0 };
     for (size_t i = 0; i < ARRAY_COUNT(rows); i++) nearest_offer(&nearest, text_of(rows[i].name));
     nearest_append(&nearest, "", &hint);
-    fprintf(stderr, "perun: no command '%s'%s; 'perun --help' lists the commands\n", word, text_builder_cstr(&hint));
+    fprintf(stderr, "perun: unknown command '%s'%s; run 'perun --help' to list the commands\n", word, text_builder_cstr(&hint));
 }
 
 static int run_command(int argc, char **argv)
 {
     static char help_flag[] = "--help";
-    if (argc > 1 && strcmp(argv[0], "help") == 0) {         /* `perun help apply` is `perun apply --help` */
+    if (argc > 1 && strcmp(argv[0], "help") == 0) { /* Treat `perun help apply` as `perun apply --help`. */
         argv[0] = argv[1];
         argv[1] = help_flag;
         argc = 2;

@@ -1,3 +1,4 @@
+/* Searches the raw input for the field names that a program reads. */
 #include "cli/missing_fields.h"
 
 #include <ctype.h>
@@ -15,7 +16,9 @@ static void find_name(struct missing_fields *fields, struct text name)
     for (uint32_t i = 0; i < fields->program->fields_count; i++)
         if (text_equal(fields->program->fields[i], name)) found(fields, i);
 }
-static void find_made(struct missing_fields *fields, const struct program_operator *op)          /* what is no field of an event that comes in */
+
+/* Marks the names that an operator defines as seen, because input events do not need to contain them. */
+static void find_made(struct missing_fields *fields, const struct program_operator *op)
 {
     for (uint32_t i = 0; i < op->items_count; i++) find_name(fields, op->items[i].name);
     for (uint32_t i = 0; op->match != NULL && i < op->match->steps_count; i++) find_name(fields, op->match->steps[i].name);
@@ -32,7 +35,8 @@ void missing_fields_open(struct missing_fields *fields, const struct program *pr
         for (uint32_t k = 0; k < program->streams[i].operators_count; k++) find_made(fields, &program->streams[i].operators[k]);
 }
 static bool is_part_of_word(char c) { return isalnum((unsigned char)c) || c == '_'; }
-static bool has_word(struct text in, struct text word)      /* names stand between quotes, or not: `Reading { temperature: 50 }` */
+/* Searches for a whole word. Field names may be unquoted, as in `Reading { temperature: 50 }`. */
+static bool has_word(struct text in, struct text word)
 {
     const char *at, *end = in.data + in.length;
     while ((at = memmem(in.data, (size_t)(end - in.data), word.data, word.length)) != NULL) {
@@ -51,10 +55,10 @@ void missing_fields_look(struct missing_fields *fields, struct text events)
 void missing_fields_print(const struct missing_fields *fields)
 {
     if (fields->left == 0) return;
-    fprintf(stderr, "no event has");
+    fprintf(stderr, "no event contains");
     for (uint32_t i = 0, shown = 0; i < fields->program->fields_count; i++)
         if (!fields->is_there[i]) fprintf(stderr, "%s `%.*s`", shown++ == 0 ? "" : ",", TEXT_ARGS(fields->program->fields[i]));
-    fprintf(stderr, ": is it written as in the events?\n");
+    fprintf(stderr, "; check the field names for typos\n");
 }
 void missing_fields_close(struct missing_fields *fields)
 {

@@ -1,16 +1,17 @@
-/* Fields that a program reads and that no event has: mostly a name with a typo, which is no error, since any event may lack any field. */
+/* Detects fields that a program reads but that appear in no input event. The usual cause is a typo. The compiler cannot
+ * report it, because every event field is optional. */
 #pragma once
 
 #include "common/vpl/program.h"
 
 struct missing_fields {
-    const struct program *program;       /* borrowed */
-    bool *is_there;                      /* by program->fields: an event has it, or an operator makes it */
+    const struct program *program; /* Borrowed. */
+    bool *is_there; /* Indexed like program->fields. True if an event contains the field or an operator produces it. */
     uint32_t left;
 };
 void missing_fields_open(struct missing_fields *fields, const struct program *program);
-/* `events`: whole lines as they stand in the file. */
+/* Searches `events`, a block of complete raw input lines, for the field names not seen so far. */
 void missing_fields_look(struct missing_fields *fields, struct text events);
-/* To standard error, if there are any. */
+/* Prints the fields that were never seen, if any, to stderr. */
 void missing_fields_print(const struct missing_fields *fields);
 void missing_fields_close(struct missing_fields *fields);

@@ -1,11 +1,13 @@
+/* Polls migrations until they finish. */
 #include "cli/moves.h"
 
 #include "common/base/clock.h"
 
 #define POLL_MS 100u
-#define FOLLOW_MS_MIN 10000u                 /* a move may take longer than the server's wait */
+#define FOLLOW_MS_MIN 10000u /* Minimum timeout, because a migration can take longer than the default --wait. */
 
-/* EXIT_DONE and *is_over when the migration has ended well. */
+/* Polls a migration once. If it has finished, sets *is_finished and prints the result. Returns EXIT_FAILED if the
+ * migration failed. */
 static int follow_once(struct client *client, const char *id, bool *is_over)
 {
     OWNED(text_builder) path = { 0 };
@@ -34,7 +36,7 @@ int moves_follow(struct client *client, const char *const *ids, size_t count)
             if (exit_code != EXIT_DONE && !is_over) return exit_code;
             if (exit_code != EXIT_DONE) result = exit_code;
             if (!is_over && clock_monotonic_ms() > deadline_ms) {
-                fprintf(stderr, "perun: migration %s goes on; 'perun get migrations' shows it\n", ids[i]);
+                fprintf(stderr, "perun: migration %s is still in progress; check it with 'perun get migrations'\n", ids[i]);
                 return EXIT_WAITED_IN_VAIN;
             }
             if (!is_over) client_pause(client, POLL_MS);

@@ -1,8 +1,9 @@
-/* Following migrations from the command line. */
+/* Waits for migrations to finish. Main thread only. */
 #pragma once
 
 #include "cli/client.h"
 
-/* Polls the migrations until each has ended or the command's --wait has passed, printing each end. EXIT_DONE, EXIT_FAILED if
- * one failed, EXIT_WAITED_IN_VAIN. */
+/* Polls the migrations and prints the result of each. Waits for --wait seconds in total, but at least 10. Returns
+ * EXIT_OK if all completed, EXIT_FAILED if any failed, EXIT_TIMEOUT if time ran out, or the exit code of a failed
+ * request. */
 int moves_follow(struct client *client, const char *const *ids, size_t count);

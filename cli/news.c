@@ -1,3 +1,4 @@
+/* Describes history events for `perun top`. */
 #include "cli/news.h"
 
 #include <inttypes.h>
@@ -37,7 +38,7 @@ bool news_is_news(const struct json *event)
     return !is_failover(event);
 }
 
-/* ---- a loss ---- */
+/* ---- Lost workers ---- */
 static uint64_t pipelines_of(const struct news_loss *loss) { return json_u64_or(json_get(loss->event, "detail"), "pipelines", 0); }
 
 void news_count_move(void *arg, const struct json *event)
@@ -53,33 +54,33 @@ void news_append_loss(struct text_builder *out, const struct news_loss *loss)
     uint64_t had = pipelines_of(loss);
     text_append_format(out, ": %s; ", json_text_or(loss->event, "why", ""));
     if (had == 0) text_append_cstr(out, "it had no pipelines");
-    else if (loss->moved < had) text_append_format(out, "%" PRIu64 " of its %" PRIu64 " pipelines run elsewhere", loss->moved, had);
-    else if (had == 1) text_append_cstr(out, "its pipeline ran elsewhere");
-    else text_append_format(out, "its %" PRIu64 " pipelines ran elsewhere", had);
-    if (loss->moved > 0) text_append_format(out, " after %" PRId64 " ms", loss->after_ms);
+    else if (loss->moved < had) text_append_format(out, "%" PRIu64 " of %" PRIu64 " pipelines failed over", loss->moved, had);
+    else if (had == 1) text_append_cstr(out, "1 pipeline failed over");
+    else text_append_format(out, "%" PRIu64 " pipelines failed over", had);
+    if (loss->moved > 0) text_append_format(out, " in %" PRId64 " ms", loss->after_ms);
 }
 
-/* ---- sentences ---- */
+/* ---- Event descriptions ---- */
 static const struct sentence {
-    const char *kind, *before, *behind;      /* its subject */
+    const char *kind, *before, *behind; /* The prefix and suffix surround the name of the event's subject. */
 } sentences[] = {
-    { "worker_registered", "", "joined" }, { "worker_recovered", "", "is back" }, { "worker_removed", "", "was removed" },
-    { "worker_dead", "", "has been away too long and counts as dead" }, { "worker_draining", "", "is being emptied" }, { "worker_drained", "", "is empty" },
-    { "worker_undrained", "", "takes pipelines again" }, { "worker_flapping", "", "is lost again and again" }, { "worker_stable", "", "is stable again" },
+    { "worker_registered", "", "joined" }, { "worker_recovered", "", "recovered" }, { "worker_removed", "", "was removed" },
+    { "worker_dead", "", "was marked dead after being unreachable for too long" }, { "worker_draining", "", "is draining" }, { "worker_drained", "", "was drained" },
+    { "worker_undrained", "", "accepts pipelines again" }, { "worker_flapping", "", "keeps disconnecting" }, { "worker_stable", "", "is stable again" },
     { "group_created", "Group ", "was created" }, { "group_updated", "Group ", "was changed" }, { "group_deleted", "Group ", "was deleted" },
-    { "group_rolled_back", "Group ", "went back to its last good version" }, { "connector_created", "Connector ", "was added" },
+    { "group_rolled_back", "Group ", "was rolled back to its last good version" }, { "connector_created", "Connector ", "was added" },
     { "connector_updated", "Connector ", "was changed" }, { "connector_deleted", "Connector ", "was deleted" },
-    { "leader_changed", "Coordinator ", "leads now" }, { "member_added", "Coordinator ", "belongs to the cluster" },
-    { "member_promoted", "Coordinator ", "votes now" }, { "member_removed", "Coordinator ", "was removed" }, { "placement_waiting", "", "waits" },
-    { "placement_failed", "", "failed" }, { "placement_quarantined", "", "is in quarantine" }, { "placement_released", "", "is out of quarantine" },
-    { "session_lost", "", "may have lost inputs" }, { "state_lost", "", "began anew" }, { "standby_failed", "", "goes on without a standby" },
+    { "leader_changed", "Coordinator ", "became the leader" }, { "member_added", "Coordinator ", "joined the cluster" },
+    { "member_promoted", "Coordinator ", "became a voter" }, { "member_removed", "Coordinator ", "was removed" }, { "placement_waiting", "", "is waiting" },
+    { "placement_failed", "", "failed" }, { "placement_quarantined", "", "was quarantined" }, { "placement_released", "", "was released from quarantine" },
+    { "session_lost", "", "may have lost inputs" }, { "state_lost", "", "lost its state" }, { "standby_failed", "", "is running without a standby" },
 };
 
 static void append_move(struct text_builder *out, const struct json *event)
 {
     const char *from = detail(event, "source_worker"), *reason = detail(event, "reason");
     text_append_format(out, "%s/%s moved%s%s to %s: %s, %" PRIu64 " ms", detail(event, "group"), detail(event, "pipeline"), *from == '\0' ? "" : " from ", from,
-                       detail(event, "target_worker"), strcmp(reason, "manual") == 0 ? "asked for" : reason,
+                       detail(event, "target_worker"), strcmp(reason, "manual") == 0 ? "manual request" : reason,
                        json_u64_or(json_get(event, "detail"), "elapsed_ms", 0));
 }
 

@@ -1,23 +1,25 @@
-/* Events of the history as sentences, in the words of the dashboard. */
+/* Formats history events as sentences for `perun top`, with the same wording as the dashboard. */
 #pragma once
 
 #include "common/json/value.h"
 
-/* Since that time of the API; INT64_MAX: it is none. */
+/* Returns the milliseconds elapsed since the RFC 3339 timestamp `at`, or INT64_MAX if the timestamp is invalid. */
 int64_t news_age_ms(const char *at);
-/* "4 s", "4 m", "2 h" */
+/* Appends the time elapsed since `at`, such as "4 s", "4 m" or "2 h". */
 void news_append_age(struct text_builder *out, const char *at);
-/* False: it is a step of something else. One loss, move or deployment is one line. */
+/* Returns false for intermediate events, so that each worker failure, migration or deployment is shown as one line. */
 bool news_is_news(const struct json *event);
-/* "energy/hall-b moved from w1 to w4: asked for, 4 ms". The events behind it in its list say what came of a loss. */
+/* Appends a sentence such as "energy/hall-b moved from w1 to w4: manual request, 4 ms". For a lost worker, also reads
+ * the later events in the same JSON array to summarize the failover. */
 void news_append(struct text_builder *out, const struct json *event);
 
 struct news_loss {
-    const struct json *event;                /* worker_lost; borrowed */
+    const struct json *event; /* The worker_lost event. Borrowed. */
     uint64_t moved;
-    int64_t after_ms;                        /* the last of these ran again */
+    int64_t after_ms; /* Time from the loss of the worker to the latest completed failover. */
 };
-/* For each event behind the loss. */
+/* Updates a struct worker_loss if `event` is a failover from the lost worker. Call it for each event after the loss. */
 void news_count_move(void *loss, const struct json *event);
-/* ": connection closed by peer; its 2 pipelines ran elsewhere after 6 ms" */
+/* Appends the cause and result of a worker loss, such as ": connection closed by peer; 2 pipelines failed over in 6
+ * ms". */
 void news_append_loss(struct text_builder *out, const struct news_loss *loss);

@@ -1,15 +1,16 @@
+/* Loads the cluster view for `perun top` from the API and keeps it sorted. */
 #include "cli/picture.h"
 
 #include "cli/history.h"
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 
-#define NEWS_AMONG "200"                     /* events; most are steps of something else */
-#define LOSS_MS 120000                       /* so long a lost worker stands on top, */
-#define MOVED_MS 8000                        /* and a pipeline that has moved */
-#define STOPS_MS 500u                        /* of each picture */
+#define NEWS_AMONG "200" /* Number of history events to fetch. Most are intermediate steps and are not shown. */
+#define LOSS_MS 120000 /* How long a lost worker is reported at the top of the view. */
+#define MOVED_MS 8000 /* How long a pipeline is shown as migrating after its migration completes. */
+#define STOPS_MS 500u /* Time budget per refresh for fetching operator statistics. */
 
-/* ---- workers ---- */
+/* ---- Workers ---- */
 static void add_worker(void *arg, const struct json *w)
 {
     struct picture *picture = arg;
@@ -41,7 +42,7 @@ static int add_loss(struct picture *picture, struct client *client)
     return history_each(client, &since, 0, NULL, news_count_move, &picture->loss);
 }
 
-/* ---- pipelines ---- */
+/* ---- Pipelines ---- */
 static void find_moved(const struct picture *picture, struct map *paths)
 {
     OWNED(text_builder) path = { 0 };
@@ -82,7 +83,7 @@ static void add_pipelines(struct picture *picture)
     }
 }
 
-/* What stops the inputs of a pipeline stays known as long as that is as it was. */
+/* Copies the cached top_filter from the previous view for each pipeline whose topology entry is unchanged. */
 static void keep_stops(struct picture *picture, const struct picture *before)
 {
     struct map known = { 0 };
@@ -103,7 +104,7 @@ bool picture_is_wanted(const struct picture_pipeline *pipeline, const char *only
     return strstr(pipeline->path, only) != NULL || strcmp(json_text_or(pipeline->json, "worker_id", ""), only) == 0;
 }
 
-/* ---- all of it ---- */
+/* ---- Loading and updating the view ---- */
 int picture_read(struct picture *picture, struct client *client)
 {
     struct picture next = { 0 };
@@ -176,8 +177,10 @@ void picture_update(struct picture *picture, const struct rates *rates)
     picture->at_ms = clock_wall_ms();
 }
 
-/* ---- what stops their inputs ---- */
-/* Since it began on its worker. Any other operator only if no condition stops anything: most of them keep events, and stop none. */
+/* ---- Conditions that filter out inputs ---- */
+/* Returns the condition that has filtered out the most events since the pipeline started on its worker. Other operators
+ * are considered only if no condition filtered anything, because they usually buffer events instead of dropping
+ * them. */
 static const char *stopper_of(const struct json *operators)
 {
     const struct json *most = NULL;

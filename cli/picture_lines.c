@@ -1,24 +1,25 @@
-/* The sentence and the problems first, then what does not run, what has just moved, what is busiest; the rest as a number. */
+/* Lays out the cluster view for `perun top`. The summary and problems come first, followed by workers, pipelines and
+ * recent events. Rows that do not fit are replaced by a count. */
 #include <inttypes.h>
 
 #include "cli/picture.h"
 #include "cli/screen.h"
 #include "common/base/clock.h"
 
-#define WIDE_COLUMNS 100u                    /* what stands on the right ends here at the latest */
+#define WIDE_COLUMNS 100u /* Right-aligned text ends at this column in wider windows. */
 #define PROBLEMS_MAX 3u
 #define NEWS_MAX 4u
 #define STOP_COLUMNS 29u
-#define PIPELINE_LINES_MIN 6u                /* the news give way to them */
+#define PIPELINE_LINES_MIN 6u /* Pipeline rows to reserve before giving space to recent events. */
 
 struct lines {
     const struct picture *picture;
     const struct picture_window *window;
     bool is_narrow;
     struct text_builder *out;
-    struct text_builder line;                /* not ended yet */
+    struct text_builder line; /* The line being built. */
     size_t count;
-    size_t worker_columns;                   /* of the longest name */
+    size_t worker_columns; /* Width needed for the longest worker name. */
 };
 
 static size_t smaller(size_t a, size_t b) { return a < b ? a : b; }
@@ -42,7 +43,7 @@ static void end_line(struct lines *l)
     l->count++;
 }
 
-/* Of exactly so many columns. */
+/* Appends `text`, padded or truncated to exactly `columns` columns. */
 static void put_cell(struct lines *l, const char *text, size_t columns)
 {
     size_t before = l->line.length;
@@ -50,7 +51,7 @@ static void put_cell(struct lines *l, const char *text, size_t columns)
     text_append_format(&l->line, "%*s", (int)less(columns, screen_width(text_slice(text_builder_cstr(&l->line) + before, l->line.length - before))), "");
 }
 
-/* At the end of the line, if there is room. */
+/* Appends right-aligned text to the line. Returns false if the text does not fit. */
 static bool put_right(struct lines *l, const char *text)
 {
     size_t used = screen_width(text_builder_view(&l->line)) + strlen(text);
@@ -65,11 +66,11 @@ static void put_rate(struct lines *l, double rate, int columns)
     else text_append_format(&l->line, "%*s", columns, "-");
 }
 
-/* ---- the head ---- */
+/* ---- Summary, problems and coordinators ---- */
 static void put_sentence(struct lines *l)
 {
     const struct picture *p = l->picture;
-    const char *verb = p->stale_since[0] == '\0' ? "run" : "ran";
+    const char *verb = p->stale_since[0] == '\0' ? "up" : "were up";
     char now[CLOCK_RFC3339_BYTES], both[80] = "", with_time[100];
     clock_format_rfc3339((int64_t)p->at_ms, now);
     if (l->is_narrow) {
@@ -78,7 +79,7 @@ static void put_sentence(struct lines *l)
         if (p->has_rates && l->line.length + strlen(both) <= l->window->columns) text_append_cstr(&l->line, both);
         else text_append_format(&l->line, "lost %" PRIu64, p->all.lost);
     } else {
-        text_append_format(&l->line, "perun   %zu of %zu pipelines %s   lost %" PRIu64 "   rejected %" PRIu64 "   doubled %" PRIu64, p->running,
+        text_append_format(&l->line, "perun   %zu of %zu pipelines %s   lost %" PRIu64 "   rejected %" PRIu64 "   duplicates %" PRIu64, p->running,
                            p->pipelines_count, verb, p->all.lost, p->all.rejected, p->all.repeated);
         if (p->has_rates) (void)snprintf(both, sizeof both, "in %.0f/s  out %.0f/s", p->all.in, p->all.out);
         (void)snprintf(with_time, sizeof with_time, "%s  %.8s", both, now + 11);
@@ -86,14 +87,14 @@ static void put_sentence(struct lines *l)
     }
     end_line(l);
     if (p->stale_since[0] == '\0') return;
-    text_append_format(&l->line, "%s no leader since %s: this is what was known then", symbol_of(PICTURE_FAILED), p->stale_since);
+    text_append_format(&l->line, "%s no leader since %s; this data may be out of date", symbol_of(PICTURE_FAILED), p->stale_since);
     end_line(l);
 }
 
 static const char *cause_of(const struct picture_pipeline *pipeline)
 {
     const char *status = json_text_or(pipeline->json, "status", "");
-    return json_text_or(pipeline->json, "error", strcmp(status, "Deploying") == 0 ? "it is being started" : status);
+    return json_text_or(pipeline->json, "error", strcmp(status, "Deploying") == 0 ? "starting" : status);
 }
 
 static void put_problems(struct lines *l)
@@ -103,12 +104,12 @@ static void put_problems(struct lines *l)
     for (; count < p->pipelines_count && p->pipelines[count].state <= PICTURE_WAITS; count++) {
         const struct picture_pipeline *pipeline = &p->pipelines[count];
         if (count >= PROBLEMS_MAX) continue;
-        text_append_format(&l->line, "%s %s %s: %s", symbol_of(pipeline->state), pipeline->path, pipeline->state == PICTURE_WAITS ? "waits" : "failed",
+        text_append_format(&l->line, "%s %s %s: %s", symbol_of(pipeline->state), pipeline->path, pipeline->state == PICTURE_WAITS ? "is waiting" : "failed",
                            cause_of(pipeline));
         end_line(l);
     }
     if (count > PROBLEMS_MAX) {
-        text_append_format(&l->line, "  and %zu more that do not run", count - PROBLEMS_MAX);
+        text_append_format(&l->line, "  and %zu more not running", count - PROBLEMS_MAX);
         end_line(l);
     }
     if (p->loss.event == NULL) return;
@@ -125,7 +126,7 @@ static bool is_well(const struct json *member)
     return json_bool_or(member, "is_leader", false) || strcmp(json_text_or(member, "status", ""), "HEALTHY") == 0;
 }
 
-/* A narrow window names only those that are in trouble. */
+/* Appends the coordinator status line. A narrow window lists only unhealthy coordinators. */
 static void put_coordinators(struct lines *l)
 {
     const struct json *members = l->picture->members.json;
@@ -135,17 +136,17 @@ static void put_coordinators(struct lines *l)
         if (l->is_narrow && is_well(m)) continue;
         if (l->line.length == 0 && !l->is_narrow) end_line(l);
         text_append_format(&l->line, "%s  %" PRIu64 " ", l->line.length == 0 ? "Coordinators" : "", json_u64_or(m, "node_id", 0));
-        if (json_bool_or(m, "is_leader", false)) text_append_format(&l->line, "leads, term %" PRIu64, json_u64_or(members, "term", 0));
-        else text_append_cstr(&l->line, is_well(m) ? "follows" : json_text_or(m, "status", "?"));
+        if (json_bool_or(m, "is_leader", false)) text_append_format(&l->line, "leader, term %" PRIu64, json_u64_or(members, "term", 0));
+        else text_append_cstr(&l->line, is_well(m) ? "follower" : json_text_or(m, "status", "?"));
     }
     if (l->line.length == 0) return;
-    if (tolerated < 2) (void)snprintf(more, sizeof more, "%s may fail", tolerated == 0 ? "none" : "one more");
-    else (void)snprintf(more, sizeof more, "%" PRIu64 " more may fail", tolerated);
+    if (tolerated < 2) (void)snprintf(more, sizeof more, "tolerates %s", tolerated == 0 ? "no failures" : "1 failure");
+    else (void)snprintf(more, sizeof more, "tolerates %" PRIu64 " failures", tolerated);
     (void)put_right(l, more);
     end_line(l);
 }
 
-/* ---- workers ---- */
+/* ---- Workers ---- */
 static void put_bar(struct lines *l, double share, size_t cells)
 {
     static const char *const parts[] = { "", "▏", "▎", "▍", "▌", "▋", "▊", "▉" };
@@ -195,13 +196,13 @@ static void put_workers(struct lines *l, size_t rows)
         end_line(l);
     }
     for (size_t i = shown; i < p->workers_count; i++) lost += p->workers[i].is_lost;
-    if (p->workers_count == 0) text_append_cstr(&l->line, "  none: `perun server` starts one");
+    if (p->workers_count == 0) text_append_cstr(&l->line, "  none; start one with `perun worker`");
     if (shown < p->workers_count) text_append_format(&l->line, "  and %zu more", p->workers_count - shown);
     if (lost > 0) text_append_format(&l->line, ", %zu of them lost", lost);
     if (l->line.length > 0) end_line(l);
 }
 
-/* ---- pipelines ---- */
+/* ---- Pipelines ---- */
 static void put_pipeline(struct lines *l, const struct picture_pipeline *pipeline, size_t name_columns)
 {
     OWNED(text_builder) name = { 0 };
@@ -241,7 +242,7 @@ static void put_pipelines(struct lines *l, size_t rows)
     end_line(l);
     put_cell(l, "PIPELINE", columns);
     if (!l->is_narrow) put_cell(l, "WORKER", greater(16, l->worker_columns));
-    text_append_cstr(&l->line, l->is_narrow ? "  IN/S  OUT/S" : "  IN/S   OUT/S  STOPPED BY");
+    text_append_cstr(&l->line, l->is_narrow ? "  IN/S  OUT/S" : "  IN/S   OUT/S  FILTERED BY");
     end_line(l);
     for (size_t i = 0; i < p->pipelines_count; i++) {
         if (!picture_is_wanted(&p->pipelines[i], l->window->only)) continue;
@@ -253,12 +254,12 @@ static void put_pipelines(struct lines *l, size_t rows)
         end_line(l);
     }
     if (shown == wanted) return;
-    text_append_format(&l->line, "  and %zu more%s", wanted - shown, hidden_down == 0 ? " run" : "");
+    text_append_format(&l->line, "  and %zu more%s", wanted - shown, hidden_down == 0 ? " running" : "");
     end_line(l);
 }
 
-/* ---- all of it ---- */
-/* The newest first. */
+/* ---- Recent events and overall layout ---- */
+/* Collects the most recent notable events, newest first, and returns their count. */
 static size_t find_news(const struct picture *picture, const struct json *newest[NEWS_MAX])
 {
     size_t count = 0;
@@ -274,7 +275,7 @@ static size_t find_news(const struct picture *picture, const struct json *newest
 static void put_news(struct lines *l, const struct json *const *newest, size_t count)
 {
     end_line(l);
-    text_append_cstr(&l->line, "JUST NOW");
+    text_append_cstr(&l->line, "RECENT EVENTS");
     end_line(l);
     for (size_t i = 0; i < count; i++) {
         OWNED(text_builder) age = { 0 };
@@ -289,7 +290,8 @@ void picture_write(const struct picture *picture, const struct picture_window *w
 {
     struct lines l = { .picture = picture, .window = window, .is_narrow = window->columns < PICTURE_NARROW_COLUMNS, .out = out };
     const struct json *newest[NEWS_MAX] = { NULL };
-    size_t rows = less(window->rows, window->keys == NULL ? 0 : l.is_narrow ? 1 : 2), head = 2;       /* of each table: a blank line and its header */
+    /* Each table starts with two lines, a blank line and its header. */
+    size_t rows = less(window->rows, window->keys == NULL ? 0 : l.is_narrow ? 1 : 2), head = 2;
     for (size_t i = 0; i < picture->workers_count; i++) l.worker_columns = greater(l.worker_columns, screen_width(text_of(picture->workers[i].id)) + 1);
     l.worker_columns = smaller(l.worker_columns, window->columns / 3);
     if (picture->at_ms != 0) {

@@ -1,3 +1,4 @@
+/* Loads a program and its imports, and compiles them. */
 #include "cli/program_file.h"
 
 #include <fcntl.h>
@@ -8,7 +9,7 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 
-/* Takes the text. */
+/* Adds a source file and takes ownership of the contents of `source`. */
 static void add_file(struct program_file *file, const char *name, struct text_builder *source)
 {
     size_t length = source->length;
@@ -16,7 +17,7 @@ static void add_file(struct program_file *file, const char *name, struct text_bu
     file->files[file->files_count++] = (struct vpl_file){ .name = mem_strdup(name), .source = text_slice(text_builder_take(source), length) };
 }
 
-/* One file has many names. */
+/* Also compares device and inode, because different paths can refer to the same file. */
 static bool is_same_file(const char *a, const char *b)
 {
     struct stat first, second;
@@ -30,7 +31,7 @@ static const struct vpl_file *open_import(void *self, uint32_t from, struct text
     char *name = mem_strndup(path.data, path.length), *beside = input_beside(file->files[from].name, name);
     for (*number = 0; *number < file->files_count && !is_same_file(file->files[*number].name, beside);) ++*number;
     text_builder_clear(&file->why);
-    *why = "standard input is no file";
+    *why = "standard input cannot be imported";
     bool is_known = *number < file->files_count, is_input = strcmp(beside, "-") == 0;
     int rc = is_known ? 0 : is_input ? ERR_UNSUPPORTED : file_read(open(beside, O_RDONLY | O_CLOEXEC), INPUT_BYTES_MAX, &source, &file->why);
     if (file->why.length > 0) *why = text_builder_cstr(&file->why);
@@ -47,7 +48,8 @@ static void compile(struct program_file *out, const struct vpl_options *vpl, con
     with_files.files = &out->imports;
     if (vpl_compile(&out->program, out->files[0].source, &with_files, &out->diagnostics) != 0) return;
     if (pipeline_create(&out->pipeline, out->program, options, &out->diagnostics) != 0)
-        diag_list_finish(&out->diagnostics, LIMIT_VPL_DIAGNOSTICS_MAX);   /* a global without value, found by evaluating it */
+        /* Creating the pipeline evaluates the globals, which can add diagnostics. */
+        diag_list_finish(&out->diagnostics, LIMIT_VPL_DIAGNOSTICS_MAX);
 }
 
 void program_file_compile(struct program_file *out, const char *name, struct text source, const struct vpl_options *vpl,

@@ -1,24 +1,24 @@
-/* A program from a file, compiled and checked as far as it can be without its brokers: for the local commands. */
+/* Loads and compiles a program for the local commands, without connecting to any broker. Not thread-safe. */
 #pragma once
 
 #include "common/vpl/program.h"
 #include "worker/engine/pipeline.h"
 
-struct program_file {         /* stays where it is until program_file_free */
-    struct vpl_file *files;   /* owned, with names and texts: the program itself, then those that it imports */
+struct program_file { /* Must not move in memory until program_file_free(). */
+    struct vpl_file *files; /* The main file, followed by its imports. The names and sources are owned. */
     uint32_t files_count;
-    struct vpl_files imports; /* reads them; once more for whoever compiles the program again */
-    struct program *program;  /* owned; NULL if there are errors */
-    struct pipeline *pipeline;    /* owned; NULL if there are errors */
+    struct vpl_files imports; /* Import resolver. It can be reused to compile the program again. */
+    struct program *program; /* Owned. NULL if compilation failed. */
+    struct pipeline *pipeline; /* Owned. NULL if the program has errors. */
     struct diag_list diagnostics;
-    struct text_builder why;  /* the last import cannot be read */
+    struct text_builder why; /* Error message if the last import could not be read. */
 };
 
-/* False if the file cannot be read (the reason was printed). Otherwise the caller frees *out; has it no errors, then it has a
- * pipeline with these options. */
+/* Reads and compiles a program. If it has no errors, also creates a pipeline with `options`. Prints an error and
+ * returns false only if the file cannot be read. Otherwise the caller must free *out. */
 MUST_CHECK bool program_file_load(struct program_file *out, const char *path, const struct vpl_options *vpl,
                                   const struct pipeline_options *options);
-/* The same for a text, which is shown as `name`. */
+/* Like program_file_load(), but compiles a string. Diagnostics use `name` as the file name. */
 void program_file_compile(struct program_file *out, const char *name, struct text source, const struct vpl_options *vpl,
                           const struct pipeline_options *options);
 void program_file_free(struct program_file *file);

@@ -1,3 +1,4 @@
+/* Draws the progress bar. */
 #include "cli/progress.h"
 
 #include <inttypes.h>

@@ -1,4 +1,4 @@
-/* A bar on a terminal for work that takes long; silent where standard error is no terminal. */
+/* A progress bar on stderr. It is disabled if stderr is not a terminal. Main thread only. */
 #pragma once
 
 #include <stdbool.h>
@@ -6,14 +6,15 @@
 
 struct progress {
     bool is_on;
-    bool is_drawn;                       /* it stands on the last line of the terminal */
+    bool is_drawn; /* The bar is currently visible on the last line of the terminal. */
     uint64_t began_ns;
     uint64_t drawn_ns;
 };
 
-/* is_wanted: nothing else writes to the terminal. */
+/* Initializes the bar. Pass false for is_enabled if other output is going to the terminal. */
 void progress_begin(struct progress *progress, bool is_wanted);
-/* Draws at most ten times a second, first after half a second. `total` 0: unknown, only the count is shown. */
+/* Redraws the bar at most ten times per second, starting after half a second. If `total` is 0 (unknown), shows only the
+ * count and rate. */
 void progress_at(struct progress *progress, const char *what, uint64_t count, uint64_t done, uint64_t total);
-/* Takes the bar away: somebody else writes a line. */
+/* Erases the bar. Call this before printing anything else to the terminal. */
 void progress_clear(struct progress *progress);

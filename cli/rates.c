@@ -1,3 +1,4 @@
+/* Computes pipeline rates from a ring buffer of counter samples. */
 #include "cli/rates.h"
 
 #include "common/base/mem.h"
@@ -5,9 +6,9 @@
 struct counts {
     uint64_t in, out, filtered;
 };
-struct counted {                             /* of one pipeline */
+struct counted { /* Counter samples of one pipeline. */
     char *worker;
-    size_t first;                            /* the sample from which it has counted on: it begins with 0 where it begins anew */
+    size_t first; /* Number of the first sample since the counters were last reset by a restart or migration. */
     struct counts samples[RATES_SAMPLES];
     uint64_t lost, rejected, repeated;
 };

@@ -1,3 +1,4 @@
+/* Implements terminal output with ANSI escape sequences and termios. */
 #include "cli/screen.h"
 
 #include <locale.h>
@@ -12,7 +13,7 @@
 #include "common/base/mem.h"
 #include "common/base/utf8.h"
 
-#define ENTER "\x1b[?1049h\x1b[?25l"     /* the other screen, no cursor */
+#define ENTER "\x1b[?1049h\x1b[?25l" /* Switches to the alternate screen and hides the cursor. */
 #define LEAVE "\x1b[?25h\x1b[?1049l"
 
 static const int ending_signals[] = { SIGINT, SIGTERM, SIGHUP, SIGQUIT };
@@ -37,7 +38,7 @@ bool screen_has_symbols(void)
 
 size_t screen_fit(struct text text, size_t columns, size_t *used)
 {
-    static locale_t utf8;                    /* the process keeps the C locale, which knows no letters */
+    static locale_t utf8; /* The process uses the C locale, which has no widths for non-ASCII characters. */
     if (utf8 == (locale_t)0) utf8 = newlocale(LC_CTYPE_MASK, "C.UTF-8", (locale_t)0);
     locale_t own = uselocale(utf8);
     size_t at = 0;
@@ -45,7 +46,7 @@ size_t screen_fit(struct text text, size_t columns, size_t *used)
         wchar_t letter = 0;
         size_t bytes = (unsigned char)text.data[at] < 0x80 ? 1 : mbrtowc(&letter, text.data + at, text.length - at, &(mbstate_t){ 0 });
         int width = letter == 0 ? 1 : wcwidth(letter);
-        if (bytes > text.length - at) bytes = 1;             /* no UTF-8 */
+        if (bytes > text.length - at) bytes = 1; /* Invalid UTF-8. */
         if (*used + (size_t)(width < 0 ? 1 : width) > columns) break;
         *used += (size_t)(width < 0 ? 1 : width);
         at += bytes;
@@ -54,7 +55,7 @@ size_t screen_fit(struct text text, size_t columns, size_t *used)
     return at;
 }
 
-/* `has_lines`: their ends and tabs stay. */
+/* Appends a sanitized copy of `text`. Tabs and line endings are preserved if keep_whitespace is set. */
 static void append_harmless(struct text_builder *out, struct text text, bool has_lines)
 {
     char escaped[TEXT_ESCAPED_BYTES];
@@ -76,15 +77,15 @@ void screen_make_harmless(struct text_builder *line)
     append_harmless(line, text_builder_view(&was), false);
 }
 
-/* ---- standard output and error, where they are a terminal ---- */
+/* ---- Sanitizing wrappers for stdout and stderr ---- */
 struct guard {
     int fd;
-    FILE *file;                              /* NULL: it is none */
-    struct text_builder held;                /* a character of which the rest is still in the file's buffer */
+    FILE *file; /* The wrapper stream, or NULL if `fd` is not a terminal. */
+    struct text_builder held; /* The first bytes of a character that the next write will complete. */
 };
 static struct guard guards[] = { { .fd = STDOUT_FILENO }, { .fd = STDERR_FILENO } };
 
-/* The bytes at the end that the next ones may make a character of, or the end of a line. */
+/* Returns the number of trailing bytes that form an incomplete UTF-8 character or CRLF pair. */
 static size_t unfinished_bytes(struct text text)
 {
     for (size_t count = 1; count <= 3 && count <= text.length; count++) {
@@ -98,7 +99,8 @@ static size_t unfinished_bytes(struct text text)
 static ssize_t write_guarded(void *arg, const char *data, size_t length)
 {
     struct guard *guard = arg;
-    if (!isatty(guard->fd)) return file_write(guard->fd, data, length) ? (ssize_t)length : 0;          /* `perun test` sends it elsewhere */
+    /* `perun test` redirects the descriptor after the wrapper is installed. */
+    if (!isatty(guard->fd)) return file_write(guard->fd, data, length) ? (ssize_t)length : 0;
     OWNED(text_builder) all = guard->held, shown = { 0 };
     text_append(&all, text_slice(data, length));
     size_t whole = all.length - unfinished_bytes(text_builder_view(&all));
@@ -156,7 +158,7 @@ void screen_append_coloured(struct text_builder *out, enum screen_colour colour,
     else text_append(out, text);
 }
 
-/* Where its last column begins: behind two blanks. */
+/* Returns the offset of the last cell in a table row. Cells are separated by at least two spaces. */
 static size_t last_column(struct text line)
 {
     size_t column = 0;
@@ -171,7 +173,8 @@ void screen_append_wrapped(struct text_builder *out, struct text line, size_t co
     while ((end = screen_fit(line, room, &used)) < line.length && end > 0) {
         size_t blank = end;
         while (blank > 0 && line.data[blank] != ' ') blank--;
-        if (text_trim(text_slice(line.data, blank)).length > 0) end = blank;            /* else a word that is longer than the line */
+        /* Break at the last space, unless a single word is longer than the line. */
+        if (text_trim(text_slice(line.data, blank)).length > 0) end = blank;
         text_append_format(out, "%.*s\n%*s", (int)end, line.data, (int)indent, "");
         line = text_trim(text_slice(line.data + end, line.length - end));
         room = columns - indent;
@@ -192,10 +195,10 @@ void screen_print(struct text text, FILE *out)
     fputs(text_builder_cstr(&lines), out);
 }
 
-static struct termios former;            /* of the terminal that keys come from */
+static struct termios former; /* Terminal settings of stdin, restored on exit. */
 static bool has_former;
-static struct text_builder drawn;        /* the lines that the screen shows, */
-static size_t drawn_rows, drawn_columns; /* of this size */
+static struct text_builder drawn; /* The frame currently on the screen. */
+static size_t drawn_rows, drawn_columns; /* Terminal size when the last frame was drawn. */
 
 static void leave(void)
 {
@@ -207,7 +210,7 @@ static void leave(void)
 static void on_end(int signal_number)
 {
     leave();
-    (void)raise(signal_number);              /* SA_RESETHAND: this one ends the process */
+    (void)raise(signal_number); /* SA_RESETHAND has restored the default action, so this terminates the process. */
 }
 
 void screen_open(void)
@@ -218,7 +221,7 @@ void screen_open(void)
     if (has_former) {
         struct termios silent = former;
         silent.c_lflag &= ~(tcflag_t)(ICANON | ECHO);
-        silent.c_cc[VMIN] = silent.c_cc[VTIME] = 0;          /* reading does not wait */
+        silent.c_cc[VMIN] = silent.c_cc[VTIME] = 0; /* Make reads non-blocking. */
         (void)tcsetattr(STDIN_FILENO, TCSANOW, &silent);
     }
     screen_write(ENTER, stdout);
@@ -239,8 +242,8 @@ int screen_key(void)
 
 static bool is_inside_letter(struct text line, size_t at) { return at < line.length && ((unsigned char)line.data[at] & 0xc0) == 0x80; }
 
-/* From the first cell that differs to the last one. A line that gets shorter is cleared first: behind one of full width the cursor still stands on its
- * last character. */
+/* Appends the output that redraws the changed part of a row. A row that becomes shorter is erased before writing.
+ * Erasing afterwards could delete the last character, because the cursor stays on it when a row fills the width. */
 static void append_change(struct text_builder *out, size_t row, struct text old, struct text new)
 {
     size_t same = 0, same_end = 0;

@@ -1,5 +1,7 @@
-/* A picture that is redrawn in place on the terminal: what does not fit is left out, nothing scrolls, and what the terminal showed before
- * is there again afterwards, also after a signal. */
+/* Terminal output: text measurement, sanitizing, colours and a full-screen mode. Main thread only.
+ *
+ * Full-screen mode redraws in place and clips instead of scrolling. The previous terminal contents are restored on
+ * exit, including an exit caused by a signal. */
 #pragma once
 
 #include <stdbool.h>
@@ -8,33 +10,39 @@
 
 #include "common/base/text.h"
 
-/* Rows and columns now; 24 and 80 if the terminal does not say. */
+/* Returns the current terminal size, or 24 rows and 80 columns if the size is unknown. */
 void screen_size(size_t *rows, size_t *columns);
-/* The bytes of `text` that fit into so many columns; *used of them are taken. Letters of some scripts take two, others none. */
+/* Returns how many bytes of `text` fit in `columns` columns, and stores their display width in *used. A character can
+ * be zero, one or two columns wide. */
 size_t screen_fit(struct text text, size_t columns, size_t *used);
 size_t screen_width(struct text text);
-/* As much as fits, with a mark at the end if that is not all. */
+/* Appends `text`, truncated to `columns` columns. Truncated text ends with a marker. */
 void screen_append_cut(struct text_builder *out, struct text text, size_t columns);
-/* What devices send may hold anything; a terminal must not obey it. Controls of ASCII, and what is no UTF-8, become "?", the others "\u202e". */
+/* Sanitizes untrusted text so that it cannot inject terminal escape sequences. ASCII control characters and invalid
+ * UTF-8 become "?". Unicode control characters become escapes such as "\u202e". */
 void screen_make_harmless(struct text_builder *line);
-/* From now on that happens to all that is printed on a terminal, but for tabs and the ends of lines. Files and pipes get each byte as it is. */
+/* Wraps stdout and stderr so that all further terminal output is sanitized, except for tabs and line endings. Output to
+ * files and pipes is unchanged. */
 void screen_guard(void);
 bool screen_is_terminal(FILE *out);
-/* Past the guard: for our own colours and moves of the cursor, with text that is harmless. */
+/* Writes `text` without sanitizing it, for colours and cursor movement. Any untrusted parts must already be
+ * sanitized. */
 void screen_write(const char *text, FILE *out);
 enum screen_colour { SCREEN_PLAIN, SCREEN_RED = 31, SCREEN_GREEN, SCREEN_YELLOW, SCREEN_BLUE };
-/* Coloured only if standard output is a terminal, and NO_COLOR is not set. */
+/* Appends `text`, in colour if stdout is a terminal and NO_COLOR is not set. */
 void screen_append_coloured(struct text_builder *out, enum screen_colour colour, struct text text);
-/* Whether the locale lets more than ASCII be shown. */
+/* Returns true if the locale uses UTF-8, so that non-ASCII symbols can be displayed. */
 bool screen_has_symbols(void);
-/* With its end. If it is too long it goes on below its last column. */
+/* Appends `line`, word-wrapped to `columns`, and a newline. If the line is a table row, continuation lines are aligned
+ * with its last cell. */
 void screen_append_wrapped(struct text_builder *out, struct text line, size_t columns);
-/* To `out`; on a terminal its lines are wrapped so. */
+/* Prints `text` to `out`, wrapping long lines if `out` is a terminal. */
 void screen_print(struct text text, FILE *out);
-/* Until screen_close, or a signal ends the process. Keys are not shown. */
+/* Enters full-screen mode and disables echo, until screen_close() is called or a signal terminates the process. */
 void screen_open(void);
 void screen_close(void);
-/* The next key that somebody has typed; 0: none. */
+/* Returns the next key press without blocking, or 0 if there is none. */
 int screen_key(void);
-/* Draws the lines of `picture`, as many and as much of each as there is room for. Only what has changed is written. */
+/* Draws the lines of `frame`, clipped to the terminal size. Only the differences from the previous frame are
+ * written. */
 void screen_draw(struct text picture);

@@ -1,15 +1,15 @@
-/* `perun simulate` for who calls it in a process of its own (cmd_test.c), or for a pipeline of the cluster (cmd_why.c). */
+/* Lets `perun test` and `perun why` run a simulation. Main thread only. */
 #pragma once
 
 #include "common/json/value.h"
 #include "common/vpl/program.h"
 
 struct simulated {
-    struct vpl_options vpl;                  /* with the connectors of the cluster */
-    uint32_t replica, replicas;              /* as in pipeline_options */
+    struct vpl_options vpl; /* Compiler options, including the cluster's connectors. */
+    uint32_t replica, replicas; /* Index of the replica to simulate, and the total number of replicas. */
     const char *partition_key;
-    const char *source;                      /* of a pipeline of the cluster, which --program only names then, */
-    const struct json *checkpoint;           /* and what it remembers; both NULL: it is none */
+    const char *source; /* Source of a deployed pipeline, or NULL. If set, --program is only a display name. */
+    const struct json *checkpoint; /* State of the deployed pipeline. NULL if `source` is NULL. */
 };
-/* With these arguments; prints, and returns the exit code. `as` NULL: what the arguments say is all. */
+/* Runs `perun simulate` with the given arguments and returns its exit code. `context` is borrowed and may be NULL. */
 int simulate_with(int argc, char **argv, const struct simulated *as);

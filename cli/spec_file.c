@@ -1,3 +1,4 @@
+/* Converts spec files to API request bodies, and maps diagnostics back to the files. */
 #include "cli/spec_file.h"
 
 #include <dirent.h>
@@ -13,7 +14,7 @@ static struct spec_item *add(struct spec_items *items, bool is_connector, const 
 {
     items->items = mem_realloc_array(items->items, items->count + 1, sizeof *items->items);
     size_t at = items->count++;
-    if (is_connector) {                      /* in front of the groups, behind the connectors before it */
+    if (is_connector) { /* Insert after the existing connectors and before the first group. */
         while (at > 0 && !items->items[at - 1].is_connector) {
             items->items[at] = items->items[at - 1];
             at--;
@@ -35,7 +36,8 @@ static void add_sources(struct spec_item *item, const struct json *pipelines)
     }
 }
 
-/* A pipeline with `source_file` gets the text of that file, found beside the spec, as `source`. */
+/* Writes a pipeline spec, replacing `source_file` with a `source` field that holds the file's contents. The file name
+ * is relative to the spec file. */
 static int put_pipeline(struct json_writer *w, const struct json *pipeline, const char *path)
 {
     const char *file = json_text_or(pipeline, "source_file", NULL);
@@ -47,7 +49,7 @@ static int put_pipeline(struct json_writer *w, const struct json *pipeline, cons
         char *beside = input_beside(path, file);
         OWNED(text_builder) source = { 0 };
         rc = input_read(beside, INPUT_BYTES_MAX, &source);
-        if (rc != 0) fprintf(stderr, "perun: %s: pipeline %s names it as its source_file\n", path, json_text_or(pipeline, "name", "?"));
+        if (rc != 0) fprintf(stderr, "perun: %s: cannot read the source_file of pipeline %s\n", path, json_text_or(pipeline, "name", "?"));
         if (rc == 0) json_field_text(w, "source", text_builder_view(&source));
         free(beside);
     }
@@ -86,7 +88,7 @@ static void add_connector(struct spec_items *items, const struct json *connector
     (void)add(items, true, connector, text_builder_take(&body), path);
 }
 
-#define SHAPES "neither a group, {\"name\":\"g\",\"pipelines\":[]}, nor lists of both, {\"connectors\":[],\"groups\":[]}"
+#define SHAPES "expected a group, {\"name\":\"g\",\"pipelines\":[]}, or lists of connectors and groups, {\"connectors\":[],\"groups\":[]}"
 
 static bool is_list(const struct json *value)
 {
@@ -144,7 +146,7 @@ static int is_visible(const struct dirent *entry)
     return entry->d_name[0] != '.';
 }
 
-/* And the folders in it. */
+/* Reads the spec files in a directory and its subdirectories, and counts them in *files. */
 static int read_folder(struct spec_items *items, const char *path, size_t *files)
 {
     struct dirent **names;
@@ -155,7 +157,8 @@ static int read_folder(struct spec_items *items, const char *path, size_t *files
         struct stat info;
         text_append_format(&whole, "%s/%s", path, names[i]->d_name);
         const char *entry = text_builder_cstr(&whole);
-        bool is_folder = lstat(entry, &info) == 0 && S_ISDIR(info.st_mode);                  /* links may lead back */
+        /* Do not follow symbolic links, which could form a cycle. */
+        bool is_folder = lstat(entry, &info) == 0 && S_ISDIR(info.st_mode);
         if (rc == 0 && is_folder) rc = read_folder(items, entry, files);
         else if (rc == 0 && is_spec(entry) && ++*files > 0) rc = read_file(items, entry);
         free(names[i]);
@@ -169,26 +172,26 @@ int spec_file_read(struct spec_items *items, const char *path)
     struct stat info;
     size_t files = 0;
     if (text_ends_with(text_of(path), ".vpl")) {
-        fprintf(stderr, "perun: %s is a program; -f takes the group around it: {\"name\":\"g\",\"pipelines\":[{\"name\":\"p\",\"source_file\":\"%s\"}]}\n",
+        fprintf(stderr, "perun: %s is a program, but -f expects a group spec, such as {\"name\":\"g\",\"pipelines\":[{\"name\":\"p\",\"source_file\":\"%s\"}]}\n",
                 path, path);
         return ERR_TYPE;
     }
     if (stat(path, &info) != 0 || !S_ISDIR(info.st_mode)) return read_file(items, path);
     int rc = read_folder(items, path, &files);
-    if (rc == 0 && files == 0) fprintf(stderr, "perun: %s: there is no .json, .yaml or .yml file in it\n", path);
+    if (rc == 0 && files == 0) fprintf(stderr, "perun: %s: the directory contains no .json, .yaml or .yml files\n", path);
     return rc == 0 && files == 0 ? ERR_NOT_FOUND : rc;
 }
 
 bool spec_items_are_unique(const struct spec_items *items)
 {
-    struct map known[2] = { 0 };                 /* name -> its item; groups, connectors */
+    struct map known[2] = { 0 }; /* Items by name. Index 0 holds groups, and index 1 holds connectors. */
     bool is_unique = true;
     for (size_t i = 0; i < items->count; i++) {
         struct spec_item *item = &items->items[i];
         const struct spec_item *other = map_put_cstr(&known[item->is_connector], item->name, item);
         if (other == NULL || item->name[0] == '\0') continue;
-        fprintf(stderr, "perun: %s: there is another %s %s in %s; give it another name\n", item->path, item->is_connector ? "connector" : "group",
-                item->name, strcmp(other->path, item->path) == 0 ? "the file" : other->path);
+        fprintf(stderr, "perun: %s: %s %s is already defined in %s; rename one of them\n", item->path, item->is_connector ? "connector" : "group",
+                item->name, strcmp(other->path, item->path) == 0 ? "this file" : other->path);
         is_unique = false;
     }
     map_free(&known[0]);
@@ -217,7 +220,8 @@ void spec_item_print_diagnostics(const struct spec_item *item, const struct json
         unsigned line = (unsigned)json_u64_or(d, "line", 0), column = (unsigned)json_u64_or(d, "column", 0);
         if (path != NULL) fprintf(stderr, "%s:%u:%u: ", path, line, column);
         else if (concerned != NULL) fprintf(stderr, "%s: group %s, source of %s:%u:%u: ", item->path, item->name, concerned, line, column);
-        else fprintf(stderr, "%s: group %s: ", item->path, item->name);      /* what was sent is not what the file holds: no position */
+        /* Omit the position, because it refers to the request body and not to the file. */
+        else fprintf(stderr, "%s: group %s: ", item->path, item->name);
         client_print_diagnostic(stderr, d);
     }
 }

@@ -1,39 +1,41 @@
-/* Files for apply, diff and deploy, as JSON or YAML: a group spec, or {"connectors":[...],"groups":[...]}; `source_file` may replace `source`. A folder
- * stands for the .json, .yaml and .yml files in it. */
+/* Reads the JSON or YAML spec files for apply, deploy, diff and explain. A document is either one group or
+ * {"connectors":[...],"groups":[...]}. A pipeline may use `source_file` instead of `source`. */
 #pragma once
 
 #include "cli/client.h"
 
-struct spec_source {                         /* a pipeline whose program is in a file of its own */
+struct spec_source { /* A pipeline whose program is in a separate file. */
     char *pipeline;
     char *path;
 };
 
 struct spec_item {
     bool is_connector;
-    char *name;                              /* owned; "" if the spec has none */
-    char *body;                              /* owned; JSON to send */
-    char *path;                              /* owned; the file that it came from */
+    char *name; /* Owned. Empty if the spec has no name. */
+    char *body; /* JSON request body. Owned. */
+    char *path; /* The spec file that defines the item. Owned. */
     struct { struct spec_source *items; size_t count; } sources;
 };
 
-struct spec_items {                          /* connectors come before groups */
+struct spec_items { /* Ordered so that connectors come before groups. */
     struct spec_item *items;
     size_t count;
 };
 
-/* Adds what the file holds. An error was printed: file, place and remedy. */
+/* Adds the connectors and groups in a file to `items`. If `path` is a directory, reads its .json, .yaml and .yml files
+ * recursively. On failure, prints a message and returns an error code. */
 MUST_CHECK int spec_file_read(struct spec_items *items, const char *path);
-/* False: two connectors or two groups have one name, so one would undo the other; that was printed. */
+/* Prints an error and returns false if two connectors or two groups have the same name, because one would overwrite the
+ * other. */
 bool spec_items_are_unique(const struct spec_items *items);
 void spec_items_free(struct spec_items *items);
 /* Warns on standard error if `connector`, the item as JSON, can lose events. The compiler's W036 is not enough,
  * because changing a connector does not check the deployed programs again. */
 void spec_item_warn_of_loss(const struct spec_item *item, const struct json *connector);
-/* Its pipeline of this name; NULL: it has none. */
+/* Returns the pipeline called `name` in a group spec, or NULL. */
 const struct json *spec_find_pipeline(const struct json *spec, struct text name);
-/* Prints diagnostics of the API on standard error, each with the place that the user wrote: "hot.vpl:3:14: warning: ...". `pipeline`: that
- * they are about if they do not say it themselves; NULL: none. */
+/* Prints API diagnostics to stderr with their locations in the user's files, such as "hot.vpl:3:14: warning: ...".
+ * `pipeline` is the default for diagnostics that do not name a pipeline, and may be NULL. */
 void spec_item_print_diagnostics(const struct spec_item *item, const struct json *diagnostics, const char *pipeline);
-/* The same for an answer that refuses the item. */
+/* Prints the error and the diagnostics of a response that rejected the item. */
 void spec_item_print_refusal(const struct client *client, const struct spec_item *item, const struct client_answer *answer);

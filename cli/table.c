@@ -1,9 +1,11 @@
+/* Formats tables with aligned columns. */
 #include "cli/table.h"
 
 #include "cli/screen.h"
 #include "common/base/mem.h"
 
-#define NARROW_COLUMNS 80u                   /* below, as on a phone, a row that does not fit is shown as lines */
+/* On terminals narrower than this, a table that does not fit is printed with one cell per line. */
+#define NARROW_COLUMNS 80u
 
 static void add(struct table *table, char *cell)
 {
@@ -79,7 +81,7 @@ static bool fits(struct text rows, size_t columns)
     return width <= columns;
 }
 
-/* Each cell on a line of its own, behind the name of its column. */
+/* Appends each cell on its own line, prefixed with its column name. */
 static void append_as_lines(const struct table *table, struct text_builder *out)
 {
     size_t widest = 0;

@@ -1,3 +1,4 @@
+/* Builds the summary that `perun trace` prints on exit. */
 #include "cli/trace_sum.h"
 
 #include <inttypes.h>
@@ -12,7 +13,7 @@ static void add_reason(struct trace_sum *sum, const struct json *reason, const c
     enum fate fate = fate_find(text_of(json_text_or(reason, "fate", "")));
     const char *text = json_text_or(reason, "text", "");
     uint64_t line = json_u64_or(reason, "operator", 0);
-    if (fate == FATE_HELD) return;                           /* nothing has stopped it */
+    if (fate == FATE_HELD) return; /* An operator buffered the input, so it was not filtered out. */
     if (pipeline != NULL) text_append_format(&shown, "%s  ", pipeline);
     if (line > 0) text_append_format(&shown, "line %" PRIu64 "  ", line);
     text_append_format(&shown, "%*s%s", line > 0 ? 0 : (int)strlen("line 1  "), "", *text == '\0' ? fate_words[fate] : text);
@@ -57,7 +58,7 @@ void trace_sum_each_reason(const struct trace_sum *sum, void (*print)(struct tex
             text_append_format(&line, "%5" PRIu64 "  %s", rule->count, rule->text);
             if (rule->field != NULL) text_append_format(&line, "; %s was %g", rule->field, rule->low);
             if (rule->low < rule->high) text_append_format(&line, " to %g", rule->high);
-            if (rule->numbers > 0 && rule->numbers < rule->count) text_append_cstr(&line, ", or no number");
+            if (rule->numbers > 0 && rule->numbers < rule->count) text_append_cstr(&line, ", or not a number");
         }
         print(&line);
     }

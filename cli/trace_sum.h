@@ -1,19 +1,21 @@
-/* The events `reasons` of traces, added up: how many inputs came to which fate, and what stops them most often. */
+/* Aggregates the "reasons" events of a trace into counts per outcome and the most frequent reasons why inputs produced
+ * no output. Not thread-safe. */
 #pragma once
 
 #include "common/base/fate.h"
 #include "common/base/map.h"
 #include "common/json/value.h"
 
-struct trace_sum {                           /* zeroed is empty */
+struct trace_sum { /* A zeroed struct is empty. */
     uint64_t inputs, explained, fates[FATES];
-    struct map rules;                        /* -> struct fate_reason, whose text has pipeline and line */
+    struct map rules; /* Counts per reason. Each reason's text includes the pipeline and source line. */
 };
 
-/* `pipeline`: named in front of each reason; NULL: there is but one. */
+/* Adds one "reasons" event. Each reason is prefixed with `pipeline`, which is NULL if only one pipeline is traced. */
 void trace_sum_add(struct trace_sum *sum, const struct json *event, const char *pipeline);
-/* ": 31 out, 176 no"; nothing if none came. */
+/* Appends a colon and the number of inputs for each outcome. Appends nothing if there were no inputs. */
 void trace_sum_append_fates(const struct trace_sum *sum, struct text_builder *out);
-/* A line for each, the most frequent first: "  151  line 4  pressure > 80 is false; pressure was 50.9 to 79.8". `print` borrows. */
+/* Calls `print` with one line per reason, most frequent first. The line is valid only during the call. Example:
+ * "  151  line 4  pressure > 80 is false; pressure was 50.9 to 79.8" */
 void trace_sum_each_reason(const struct trace_sum *sum, void (*print)(struct text_builder *line));
 void trace_sum_free(struct trace_sum *sum);

@@ -1,3 +1,4 @@
+/* Converts YAML to JSON with libyaml. */
 #include "cli/yaml.h"
 
 #include <yaml.h>
@@ -22,7 +23,7 @@ static bool fail(struct reading *r, yaml_mark_t at, const char *message)
 static bool next(struct reading *r, yaml_event_t *event)
 {
     if (yaml_parser_parse(&r->parser, event) != 0) return true;
-    return fail(r, r->parser.problem_mark, r->parser.problem == NULL ? "it is no YAML" : r->parser.problem);
+    return fail(r, r->parser.problem_mark, r->parser.problem == NULL ? "invalid YAML" : r->parser.problem);
 }
 
 static struct text text_of_scalar(const yaml_event_t *event)
@@ -44,7 +45,7 @@ static void put_scalar(struct reading *r, const yaml_event_t *event)
 
 static bool put_value(struct reading *r, yaml_event_t *event);
 
-/* `end` closes it. Of a mapping each value has a key in front. */
+/* Converts the elements of a sequence or the key-value pairs of a mapping, up to the closing event `end`. */
 static bool put_members(struct reading *r, yaml_event_type_t end)
 {
     for (;;) {
@@ -52,7 +53,7 @@ static bool put_members(struct reading *r, yaml_event_type_t end)
         if (!next(r, &event)) return false;
         bool is_end = event.type == end, is_key = end == YAML_MAPPING_END_EVENT && !is_end, is_good = true;
         if (is_key) {
-            is_good = event.type == YAML_SCALAR_EVENT || fail(r, event.start_mark, "a key must be a text");
+            is_good = event.type == YAML_SCALAR_EVENT || fail(r, event.start_mark, "a key must be a string");
             if (is_good) json_put_key(&r->w, (const char *)event.data.scalar.value);
             yaml_event_delete(&event);
             if (!is_good || !next(r, &event)) return false;
@@ -66,7 +67,7 @@ static bool put_members(struct reading *r, yaml_event_type_t end)
 static bool put_value(struct reading *r, yaml_event_t *event)
 {
     bool is_good = true;
-    if (r->depth == LIMIT_JSON_DEPTH_MAX) return fail(r, event->start_mark, "it is nested too deep");
+    if (r->depth == LIMIT_JSON_DEPTH_MAX) return fail(r, event->start_mark, "the document is nested too deeply");
     r->depth++;
     if (event->type == YAML_SCALAR_EVENT) {
         put_scalar(r, event);
@@ -79,7 +80,7 @@ static bool put_value(struct reading *r, yaml_event_t *event)
         is_good = put_members(r, YAML_MAPPING_END_EVENT);
         json_end_object(&r->w);
     } else {
-        is_good = fail(r, event->start_mark, "anchors and aliases (& and *) are not taken: write it twice");
+        is_good = fail(r, event->start_mark, "anchors and aliases (& and *) are not supported; repeat the value instead");
     }
     r->depth--;
     return is_good;

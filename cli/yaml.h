@@ -1,9 +1,10 @@
-/* YAML as the command line takes it: the documents of a file as JSON values. Plain words become null, true, false and numbers as in YAML 1.2; `no` and
- * `on` are words. No anchors and no tags. */
+/* Parses YAML or JSON files into JSON values. Unquoted scalars become null, booleans and numbers as in YAML 1.2, so
+ * `no` and `on` remain strings. Anchors and tags are not supported. */
 #pragma once
 
 #include "common/json/value.h"
 
-/* Calls `take` with each document of a file, JSON if it begins like that, else YAML, until that returns an error, which is returned. Empty ones are left
- * out. ERR_INVALID: *why has line, column and message. */
+/* Calls `visit` for each non-empty document in `source`. The document is valid only during the call. Input that starts
+ * with { or [ is parsed as JSON, and other input as YAML. Stops at the first error from `visit` and returns it. On a
+ * syntax error, returns ERR_INVALID and sets the location and message in *why. */
 MUST_CHECK int documents_each(struct text source, int (*take)(void *arg, const struct json *document), void *arg, struct json_error *why);
