@@ -1,23 +1,26 @@
-// One way to the cluster: any coordinator will do, so the page outlives the one that served it.
+// HTTP client for the cluster API. Requests fail over between coordinators, so the page keeps working if the
+// coordinator that served it goes down.
 const PREFIX = '/api/v1/cluster';
 const bases = [location.origin];
 export const via = () => bases[0];
 export const known = urls => { for (const u of urls) if (!bases.includes(u)) bases.push(u); };
 export const elsewhere = () => bases.push(bases.shift());
-// Not a cookie: no other page can use it. A header takes bytes, those of UTF-8 as from the command line.
+// The API key is stored in sessionStorage instead of a cookie, so other pages cannot use it. Header values are byte
+// strings, so the key is encoded as UTF-8 to match the CLI.
 const key = () => String.fromCharCode(...new TextEncoder().encode(sessionStorage.getItem('perun key') || ''));
 
 export class Refused extends Error { constructor(status, body) { super(body.error || `HTTP ${status}`); this.status = status; this.body = body; } }
 
 async function open(path, options = {}) {
   let last;
-  for (let i = 0, n = Math.max(bases.length, 2); i < n; i++) {        // a single one, too: it may just have been restarted
+  // Try at least twice, because a single coordinator may just have restarted.
+  for (let i = 0, n = Math.max(bases.length, 2); i < n; i++) {
     try {
       const headers = { ...(options.body && { 'content-type': 'application/json' }), ...(key() && { 'x-api-key': key() }), ...options.headers };
       const response = await fetch(bases[0] + path, { ...options, headers, signal: options.signal || AbortSignal.timeout(options.wait || 2500) });
       if (response.status !== 421 && response.status !== 503) return response;
       last = new Refused(response.status, await response.json());
-    } catch (e) { if (options.signal?.aborted) throw e; last = new Error('No answer from the coordinators'); }
+    } catch (e) { if (options.signal?.aborted) throw e; last = new Error('No response from the coordinators'); }
     elsewhere();
   }
   throw last;
@@ -30,7 +33,7 @@ export async function get(path) {
   return body;
 }
 
-// With a key of its own a request is done once, also if a second coordinator is asked because the first one died over it.
+// Sends a request with an idempotency key, so it takes effect only once even if it is retried on another coordinator.
 export async function send(method, path, body, headers) {
   const once = { 'idempotency-key': `ui-${Date.now()}-${Math.random().toString(36).slice(2)}` };
   const response = await open(PREFIX + path, { method, body: body && JSON.stringify(body), headers: { ...once, ...headers }, wait: 12000 });
@@ -39,8 +42,8 @@ export async function send(method, path, body, headers) {
   return answer;
 }
 
-// Server-sent events by fetch: EventSource cannot send the x-api-key header. Yields [name, data, whether it has an id].
-// What says nothing for `silenceMs` is given up, and the next coordinator is asked from then on.
+// Reads server-sent events and yields [name, data, hasId]. It uses fetch because EventSource cannot send the x-api-key
+// header. After `silenceMs` without data, the stream is aborted and later requests go to the next coordinator.
 export async function* stream(path, signal, silenceMs) {
   const own = new AbortController(), end = () => own.abort();
   let timer = 0;
@@ -65,11 +68,16 @@ export async function* stream(path, signal, silenceMs) {
   } finally { clearTimeout(timer); signal.removeEventListener('abort', end); end(); }
 }
 
-const SILENCE_MS = 4000;                                    // counters come each second
+const SILENCE_MS = 4000; // A healthy stream delivers counters every second.
 
-// `on.fact` gets the facts of the history; `on.counters`, `on.members` and, of the pipeline `path` if there is one, `on.operators` those of each
-// second; `on.broken` is awaited between two streams. `place` is how far it has come, and where the next one goes on:
-// an id stands with the last of the facts that one change brought, so after a break those `taken` since come again, and are left out.
+// Follows the cluster's event stream and reconnects until `signal` is aborted. Callbacks:
+// - `on.event` receives each cluster event.
+// - `on.counters`, `on.members` and `on.operators` receive updates every second. Operator counters are sent only for
+//   the pipeline `path`, if given.
+// - `on.disconnected` is awaited before each reconnect.
+//
+// `cursor` is the resume position. Only the last event of each log entry has an id, so a reconnect redelivers the
+// `cursor.received` events since the last id. These duplicates are skipped.
 export async function follow(place, path, on, signal) {
   const wanted = `counters=1&members=1${path ? `&operators=${encodeURIComponent(path)}` : ''}`;
   while (!signal.aborted) {
@@ -79,7 +87,8 @@ export async function follow(place, path, on, signal) {
         if (signal.aborted) return;
         if (!data.index) {
           on[name]?.(data);
-          if (data.stale_since && bases.length > 1) { elsewhere(); break; }       // another coordinator may know a leader
+          // This coordinator has no leader, so try another.
+          if (data.stale_since && bases.length > 1) { elsewhere(); break; }
           continue;
         }
         if (again > 0) again--; else { on.fact(data); place.taken++; }

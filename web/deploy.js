@@ -1,4 +1,5 @@
-// What will this change do? Check, compare and place on one page; the button says what will happen.
+// Deploy screen. A program editor that shows diagnostics, a diff, test results and the planned placement before
+// deploying.
 import { html, icon, render, plural, $ } from './dom.js';
 import { get, send } from './api.js';
 import { homes, state } from './store.js';
@@ -6,19 +7,21 @@ import { changes, details, effect, placed, rest, told } from './changes.js';
 import { live, rows, sum, tried } from './trial.js';
 import { colour, completions } from './vpl.js';
 
-// With a connector that is there, so that the first program can run.
-const first = broker => `# Keep what is hot.
+// The example program for a new pipeline. It uses an existing connector so that it can be deployed unchanged.
+const first = broker => `# Forward readings above 50 degrees.
 stream Hot = SensorReading.from(${broker}, topic: "sensors/+/reading")
     .where(temperature > 50.0)
     .to(${broker}, topic: "alerts/hot")
 `;
 const broker = () => get('/connectors?limit=1000').then(a => a.connectors.find(c => c.connector_type === 'mqtt')?.name || 'plant', () => 'plant');
 const CHECK_AFTER_MS = 180, RETRY_MS = 1000;
-const PLANNED_MAX = 50;                                     // of a larger group only this pipeline is planned: each key would have all compiled
+// In groups with more pipelines than this, the dry run covers only the edited pipeline. Otherwise every edit would
+// recompile the whole group.
+const PLANNED_MAX = 50;
 
 export const title = ([group, name]) => (group ? `Edit ${group}/${name}` : 'Deploy');
 
-// ---- the steps beside the program ----
+// ---- Panels next to the editor ----
 const step = (mark, name, end, rest) => html`<section id="${name.toLowerCase()}"><h2>${icon(mark)}${name}<span class="end">${end}</span></h2>${rest}</section>`;
 const plain = text => text.replaceAll('`', '');
 
@@ -34,27 +37,27 @@ function checkStep(checked) {
   return step(!checked ? 'skip' : checked.valid ? 'run' : 'fail', 'Check', end, html`<div class="problems">${all.map(problem)}</div>`);
 }
 
-// `warnings`: what only the cluster can know, such as a window that begins anew.
+// `warnings` are diagnostics that depend on the deployed version, such as a window whose state will be reset.
 function changeStep(plan, mine, home, warnings) {
   const planned = plan?.pipelines.find(c => c.name === mine?.name);
-  const lines = sign => mine.lines.filter(l => l[0] === sign).length, isNew = mine?.what === 'new';
-  const end = !mine ? 'same as what runs' : isNew ? 'new pipeline' : `${plural(lines('+'), 'line')} in, ${lines('-')} out`;
+  const lines = sign => mine.lines.filter(l => l[0] === sign).length, isNew = mine?.what === 'added';
+  const end = !mine ? 'no changes' : isNew ? 'new pipeline' : `${plural(lines('+'), 'line')} added, ${lines('-')} removed`;
   return step(mine ? 'run' : 'skip', 'Change', end, mine ? html`<p class="why">${planned ? html`${effect(planned, plan, home)}. ${rest(plan)}` : told(mine)}</p>${isNew ? '' : details(mine)}
     <div class="problems">${warnings.map(problem)}</div>` : '');
 }
 
 function tryStep({ list, problem: why, isTaking }, isRunning) {
-  return step(list.length ? 'run' : 'skip', 'Try', why ? '' : sum(list), html`<textarea id="events" rows="3" spellcheck="false" aria-label="Events to try: a line is a topic, a blank and a payload"
+  return step(list.length ? 'run' : 'skip', 'Test', why ? '' : sum(list), html`<textarea id="events" rows="3" spellcheck="false" aria-label="Test events, one per line: topic, space, payload"
       placeholder="${'sensors/7/reading {"event_type":"SensorReading","temperature":71.5}'}"></textarea>
-    ${isRunning ? html`<button type="button" class="chip" id="take" ${isTaking ? html`disabled` : ''}>${isTaking ? 'Waiting for inputs …' : 'Take the next inputs of what runs'}</button>` : ''}
+    ${isRunning ? html`<button type="button" class="chip" id="take" ${isTaking ? html`disabled` : ''}>${isTaking ? 'Waiting for inputs …' : 'Capture live inputs'}</button>` : ''}
     ${why ? html`<p class="bad" role="alert">${icon('fail')} ${why}</p>` : ''}${list.length ? rows(list) : ''}`);
 }
 
 function placeStep(plan, isGood, isNew, home, chosen) {
-  const end = !plan ? isGood ? '' : 'after the check' : !chosen?.worker_id ? 'no worker takes it' : isNew || !home.split(', ').includes(chosen.worker_id) ? `goes to ${chosen.worker_id}` : `stays on ${home}`;
+  const end = !plan ? isGood ? '' : 'requires a valid program' : !chosen?.worker_id ? 'no eligible worker' : isNew || !home.split(', ').includes(chosen.worker_id) ? `will run on ${chosen.worker_id}` : `stays on ${home}`;
   const candidate = c => html`<li class="${c.worker_id === chosen.worker_id ? 'chosen' : ''}">
     ${icon(c.worker_id === chosen.worker_id ? 'out' : c.eligible ? 'skip' : 'no')}<span>${c.worker_id}</span><span class="why">${c.reason}</span></li>`;
-  return step(plan ? chosen?.worker_id ? 'run' : 'fail' : 'skip', 'Place', end, chosen && isNew ? html`<ul class="candidates">${chosen.candidates.map(candidate)}</ul>` : '');
+  return step(plan ? chosen?.worker_id ? 'run' : 'fail' : 'skip', 'Placement', end, chosen && isNew ? html`<ul class="candidates">${chosen.candidates.map(candidate)}</ul>` : '');
 }
 
 export function mount(root, [group = '', name = '']) {
@@ -68,12 +71,12 @@ export function mount(root, [group = '', name = '']) {
     <div class="two"><section class="panel"><header>${names}</header>
       <div class="editor"><pre aria-hidden="true" id="paint"></pre>
         <textarea id="source" spellcheck="false" autocomplete="off" autocapitalize="off" aria-label="Program" aria-describedby="check"></textarea></div>
-      <div class="chips offers" id="offers" role="group" aria-label="Completions; Tab takes the first"></div></section>
+      <div class="chips offers" id="offers" role="group" aria-label="Completions. Press Tab to accept the first one."></div></section>
       <div class="steps" id="steps"></div></div>`);
   const source = $('#source'), value = id => $(id).value.trim(), path = () => `/pipeline-groups/${encodeURIComponent(value('#group'))}`;
-  const isHere = () => root.contains(source);              // answers may come when the screen was left
+  const isHere = () => root.contains(source); // A response may arrive after the user has left this screen.
 
-  // ---- what is seen ----
+  // ---- Rendering ----
   const line = (text, i, d) => {
     if (!d) return html`<span class="ln" data-n="${i + 1}">${colour(text)}</span>`;
     const chars = [...text], at = d.column - 1, end = (d.end_column || d.column + 1) - 1, word = chars.slice(at, end).join('');
@@ -86,11 +89,11 @@ export function mount(root, [group = '', name = '']) {
     render($('#paint'), html`${source.value.split('\n').map((text, i) => line(text, i, marks.get(i + 1)))}`);
   };
   const news = isSame => {
-    if (unread) return html`<span class="bad">${icon('fail')} The group could not be read: ${unread}</span>`;
+    if (unread) return html`<span class="bad">${icon('fail')} Could not load the group: ${unread}</span>`;
     if (result) return html`<span class="${result.bad ? 'bad' : 'why'}">${icon(result.bad ? 'fail' : 'run')} ${result.text}</span>`;
     if (!checked?.valid || isSame) return '';
-    if (running !== null) return html`<span class="why">the new program subscribes before the old one stops</span>`;
-    return spec ? '' : html`<span class="why">a new group</span>`;
+    if (running !== null) return html`<span class="why">The new version subscribes before the old version stops.</span>`;
+    return spec ? '' : html`<span class="why">This creates a new group.</span>`;
   };
   const steps = () => {
     if (!isHere()) return;
@@ -99,10 +102,10 @@ export function mount(root, [group = '', name = '']) {
     const warnings = (plan?.diagnostics || []).filter(d => d.pipeline === value('#name') && !checked.diagnostics.some(c => c.message === d.message));
     render($('#steps'), unread ? html`` : html`${checkStep(checked)}${changeStep(plan, mine, home, warnings)}${tryStep(trial, !isNew && home(value('#name')))}${placeStep(plan, checked?.valid, isNew, home(value('#name')), chosen)}`);
     render($('#go'), html`${news(isSame)}<button type="button" class="button main" id="deploy" ${checked?.valid && !isSame && !busy && !unread ? '' : html`disabled`}>
-      ${busy ? 'Deploying …' : isNew ? 'Deploy' : 'Deploy the change'}</button>`);
+      ${busy ? 'Deploying …' : isNew ? 'Deploy' : 'Deploy changes'}</button>`);
   };
 
-  // ---- what is asked ----
+  // ---- API requests ----
   const mine = () => ({ ...(spec?.pipelines.find(p => p.name === value('#name')) || { name: value('#name') }), source: source.value });
   const wanted = () => {
     const list = spec?.pipelines || [], at = list.findIndex(p => p.name === value('#name'));
@@ -142,7 +145,7 @@ export function mount(root, [group = '', name = '']) {
       plan = where; steps(); tryOut();
     } catch (e) { result = { bad: true, text: e.message }; steps(); }
   };
-  // The whole group is sent back, so nothing is deployed over a group that could not be read.
+  // Loads the current group. A deployment replaces the whole group, so deploying is disabled if loading fails.
   const load = async () => {
     if (!isHere()) return;
     const own = ++loads;
@@ -168,22 +171,23 @@ export function mount(root, [group = '', name = '']) {
     busy = true; steps();
     try {
       const g = spec ? await send('PUT', path(), wanted(), { 'if-match': `"${version}"` }) : await send('POST', '/pipeline-groups', wanted());
-      result = g.status === 'running' ? { text: `Runs after ${Math.round(performance.now() - since)} ms` }
+      result = g.status === 'running' ? { text: `Deployed in ${Math.round(performance.now() - since)} ms` }
         : { text: `${g.status.replace('_', ' ')}: ${g.placements.find(p => p.error)?.error || ''}`, bad: g.status === 'failed' };
       sessionStorage.removeItem(draft);
       busy = false;
       await load();
-    } catch (e) { result = { bad: true, text: e.status === 412 ? 'Somebody else has changed this group. Load it again.' : e.message }; }
+    } catch (e) { result = { bad: true, text: e.status === 412 ? 'This group was changed by someone else. Reload the page and try again.' : e.message }; }
     busy = false; steps();
   };
 
-  // ---- what is done ----
+  // ---- Editor actions ----
   const repair = ({ line: row, column, end, fix }) => {
-    const lines = source.value.split('\n'), before = [...lines[row - 1] || ''].slice(0, column - 1).join('');        // columns count code points
+    // Diagnostic columns count Unicode code points.
+    const lines = source.value.split('\n'), before = [...lines[row - 1] || ''].slice(0, column - 1).join('');
     const at = lines.slice(0, row - 1).reduce((n, l) => n + l.length + 1, 0) + before.length;
     source.focus();
     source.setSelectionRange(at, at + (end - column));
-    if (fix) insert(fix);                                              // unlike a change of the value, it can be undone
+    if (fix) insert(fix); // Unlike assigning to `value`, inserting keeps the undo history.
   };
   const offers = () => (source.selectionStart === source.selectionEnd ? completions(source.value, source.selectionStart, state.connectors) : []);
   const offer = () => render($('#offers'), html`${offers().map(([word, rest]) => html`<button type="button" class="chip" data-rest="${rest}">${word}</button>`)}`);
@@ -196,7 +200,7 @@ export function mount(root, [group = '', name = '']) {
     paint(); offer(); later(check, CHECK_AFTER_MS);
   };
   source.onkeyup = source.onclick = offer;
-  source.onkeydown = e => {                                            // Tab completes or indents; Escape first gives Tab back to the page
+  source.onkeydown = e => { // Tab completes or indents. After Escape, Tab moves the focus as usual.
     if (e.key === 'Escape') source.free = true;
     else if (e.key !== 'Tab') source.free = false;
     else if (!source.free && !e.shiftKey) { e.preventDefault(); insert(offers()[0]?.[1] ?? '    '); }

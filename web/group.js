@@ -1,10 +1,10 @@
-// Who changed this group and when, what differs between two versions, and the way back.
+// Group screen. Shows the version history of a pipeline group, compares versions and offers rollback.
 import { html, icon, render, ago, $ } from './dom.js';
 import { homes, state, watch, WORDS } from './store.js';
 import { get, send } from './api.js';
 import { changes, details, effect, isTouched, rest, told } from './changes.js';
 
-const RETRY_MS = 1000, FIRST = 30;                          // of more pipelines the others are shown on request
+const RETRY_MS = 1000, FIRST = 30; // Lists show INITIAL_ITEMS pipelines until the user expands them.
 const MARK = { active: 'run', rolled_back: 'fail' };
 
 export const title = ([group]) => group;
@@ -17,36 +17,37 @@ export function mount(root, [group]) {
     <dialog id="confirm" class="ask" aria-labelledby="question"></dialog>`);
   const dialog = $('#confirm'), names = () => history?.versions.map(v => v.version) || [];
 
-  // ---- what is seen ----
+  // ---- Rendering ----
   const version = v => html`<li data-key="${v.version}"><button type="button" data-version="${v.version}" aria-pressed="${v.version === to}">
     ${icon(MARK[v.state] || 'skip', v.state.replace('_', ' '))}<b>${v.version}</b><span>${v.action} by ${v.actor}</span>
-    <small>${v.version === history.current ? 'now' : v.state === 'rolled_back' ? 'rolled back' : ''}</small><time title="${v.at}">${ago(v.at)} ago</time></button></li>`;
-  const choice = (id, label, list) => html`<select id="${id}" aria-label="${label}">${list.map(n => html`<option value="${n}">${n ? `version ${n}` : 'nothing'}</option>`)}</select>`;
+    <small>${v.version === history.current ? 'current' : v.state === 'rolled_back' ? 'rolled back' : ''}</small><time title="${v.at}">${ago(v.at)} ago</time></button></li>`;
+  const choice = (id, label, list) => html`<select id="${id}" aria-label="${label}">${list.map(n => html`<option value="${n}">${n ? `version ${n}` : 'empty group'}</option>`)}</select>`;
   const some = (list, one) => html`${list.slice(0, most).map(one)}${list.length > most
     ? html`<button type="button" class="chip" data-all>and ${list.length - most} more</button>` : ''}`;
   const difference = () => {
     const a = from ? specs.get(from) : null, b = specs.get(to);
-    if (!b || (from && !a)) return html`<p class="empty pad">${problem || 'Reading …'}</p>`;
+    if (!b || (from && !a)) return html`<p class="empty pad">${problem || 'Loading …'}</p>`;
     const list = changes(a, b);
-    return list.length ? some(list, c => html`<section class="pad"><h3>${told(c)}</h3>${details(c)}</section>`) : html`<p class="empty pad">No difference.</p>`;
+    return list.length ? some(list, c => html`<section class="pad"><h3>${told(c)}</h3>${details(c)}</section>`) : html`<p class="empty pad">No differences.</p>`;
   };
-  const updateHead = () => {                                // each second
+  const updateHead = () => { // Called on every store update, about once per second.
     const mine = state.pipelines.filter(p => p.group === group), off = mine.filter(p => p.state !== 'run').length;
     render($('#head'), html`<div class="titled"><h1>${group}</h1><span class="state">${history ? html`${icon(off ? 'wait' : 'run')}
-      version ${history.current}, ${mine.length - off} of ${mine.length} run` : ''}</span></div>
+      version ${history.current}, ${mine.length - off} of ${mine.length} running` : ''}</span></div>
       <p class="facts">${some(mine.sort((a, b) => (a.state === 'run') - (b.state === 'run')), p => html`<a href="#/p/${encodeURIComponent(group)}/${encodeURIComponent(p.name)}">${icon(p.state, WORDS[p.state])} ${p.name}</a>`)}</p>
       ${outcome ? html`<p class="${outcome.bad ? 'reason' : 'why'}" role="status">${icon(outcome.bad ? 'fail' : 'run')} ${outcome.text}</p>` : ''}`);
     render($('#versions'), html`<header><h2>Versions</h2></header>${history ? html`<ol class="picks">${history.versions.map(version)}</ol>`
-      : html`<p class="empty pad">${problem || 'Reading …'}</p>`}`);
+      : html`<p class="empty pad">${problem || 'Loading …'}</p>`}`);
   };
   const update = () => {
     updateHead();
-    render($('#difference'), !to ? html`` : html`<header><h2>Difference</h2>${choice('from', 'From', [...names(), 0])} to ${choice('to', 'To', names())}
-      <span class="end">${to === history.current ? '' : html`<button type="button" class="button" id="back">Go back to version ${to} …</button>`}</span></header>${difference()}`);
-    for (const [id, n] of [['#from', from], ['#to', to]]) if ($(id)) $(id).value = n;      // a choice by hand outlives the markup
+    render($('#difference'), !to ? html`` : html`<header><h2>Changes</h2>${choice('from', 'From', [...names(), 0])} to ${choice('to', 'To', names())}
+      <span class="end">${to === history.current ? '' : html`<button type="button" class="button" id="back">Roll back to version ${to} …</button>`}</span></header>${difference()}`);
+    // Set the values directly, because a user's selection overrides the markup.
+    for (const [id, n] of [['#from', from], ['#to', to]]) if ($(id)) $(id).value = n;
   };
 
-  // ---- what is asked ----
+  // ---- API requests ----
   const read = async number => {
     if (number && !specs.has(number)) specs.set(number, (await get(`${path}/history?version=${number}`)).spec);
   };
@@ -71,7 +72,7 @@ export function mount(root, [group]) {
     if (!isLeft) update();
   };
 
-  // ---- going back ----
+  // ---- Rollback ----
   const ask = async () => {
     const wanted = to;
     let plan = null, why = '';
@@ -79,23 +80,23 @@ export function mount(root, [group]) {
     if (isLeft || wanted !== to || dialog.open) return;
     const whole = changes(specs.get(history.current), specs.get(to)).filter(c => !c.name || !plan);
     const list = [...(plan?.pipelines || []).filter(isTouched).map(c => effect(c, plan, homes(group))), ...whole.map(told)];
-    render(dialog, html`<h2 id="question">Go back to version ${to} of ${group}?</h2>
-      <ul>${list.map(text => html`<li>${text}</li>`)}${list.length ? '' : html`<li>No pipeline changes.</li>`}</ul>
-      <p class="why">${plan ? rest(plan) : `What starts anew is not known: ${why}.`} It becomes a new version, so the way back stays open.
-        If a pipeline does not run with it, the group returns by itself.</p>
-      <p class="fields"><button type="button" class="button main" id="sure">Go back to version ${to}</button><button type="button" class="button" id="stay">Cancel</button></p>`);
+    render(dialog, html`<h2 id="question">Roll back to version ${to} of ${group}?</h2>
+      <ul>${list.map(text => html`<li>${text}</li>`)}${list.length ? '' : html`<li>No pipelines will change.</li>`}</ul>
+      <p class="why">${plan ? rest(plan) : `Could not determine which pipelines will restart: ${why}.`} The rollback creates a new version, so you can undo it.
+        If a pipeline fails to start, the rollback is reverted automatically.</p>
+      <p class="fields"><button type="button" class="button main" id="sure">Roll back to version ${to}</button><button type="button" class="button" id="stay">Cancel</button></p>`);
     dialog.showModal();
   };
   const goBack = async () => {
     const wanted = to;
     dialog.close();
-    busy = true; outcome = { text: `Version ${wanted} is on its way …` }; update();
+    busy = true; outcome = { text: `Rolling back to version ${wanted} …` }; update();
     try {
       const g = await send('POST', `${path}/rollback?wait=9`, { version: wanted }, { 'if-match': `"${history.current}"` });
       const isBad = g.rollout?.state === 'rolled_back' || g.status === 'failed', why = g.rollout?.error || g.placements.find(p => p.error)?.error;
-      outcome = { text: `Version ${wanted} is back as version ${g.version}, ${g.status.replace('_', ' ')}${why ? `: ${why}` : ''}`, bad: isBad };
-      if (g.rollout?.state === 'rolled_back') outcome.text = `Version ${wanted} does not run: ${why}; the version before is back`;
-    } catch (e) { outcome = { bad: true, text: e.status === 412 ? 'Not done: somebody else has changed this group meanwhile.' : e.message }; }
+      outcome = { text: `Version ${wanted} restored as version ${g.version}, ${g.status.replace('_', ' ')}${why ? `: ${why}` : ''}`, bad: isBad };
+      if (g.rollout?.state === 'rolled_back') outcome.text = `Version ${wanted} failed to start: ${why}. The rollback was reverted.`;
+    } catch (e) { outcome = { bad: true, text: e.status === 412 ? 'Rollback canceled because someone else changed this group.' : e.message }; }
     busy = false;
     await load();
   };

@@ -1,10 +1,11 @@
+// Entry point of the dashboard: routing, navigation, connection status, search and the API key prompt.
 import { $, html, icon, render, ago } from './dom.js';
 import { refresh, start, state, watch, WORDS } from './store.js';
 import { via } from './api.js';
 import * as overview from './overview.js';
 import * as pipelines from './pipelines.js';
 
-// The first screen is loaded with the page, the others when they are asked for.
+// The overview and pipeline list load with the page. The other screens load on demand.
 const SCREENS = [
   ['', 'Overview', async () => overview], ['pipelines', 'Pipelines', async () => pipelines], ['deploy', 'Deploy', () => import('./deploy.js')],
   ['connectors', 'Connectors', () => import('./connectors.js')], ['events', 'Events', () => import('./events.js')],
@@ -13,14 +14,15 @@ const SCREENS = [
 const main = $('#main'), RETRY_MS = 1000, RETRY_MS_MAX = 60000;
 let leave = () => {}, turn = 0;
 
-const decoded = part => { try { return decodeURIComponent(part); } catch { return part; } };        // a % that somebody typed
+// Tolerate a stray % in a hand-typed URL.
+const decoded = part => { try { return decodeURIComponent(part); } catch { return part; } };
 
-// In the place of a screen whose files cannot be had. A browser may remember that for the life of a page, so the page begins anew once it is served:
-// ever more seldom where that does not help. The tab keeps its key.
+// Shown when a screen's modules fail to load. Browsers may cache a failed import until the page is reloaded, so reload
+// as soon as the server responds, with exponential backoff. The API key survives the reload.
 function missing() {
   const mine = turn, reloads = Number(sessionStorage['perun reloads'] || 0);
   render(main, html`<h1>This screen cannot be loaded</h1>
-    <p class="why">${location.host} does not send its files, or the browser blocks them. Trying on.</p>`);
+    <p class="why">${location.host} is not serving the dashboard files, or the browser is blocking them. Retrying …</p>`);
   async function retry() {
     const isServed = mine === turn && await fetch('./', { cache: 'no-store' }).then(answer => answer.ok, () => false);
     if (mine !== turn) return;
@@ -43,7 +45,8 @@ async function route() {
   leave = mount(main, rest) || (() => {});
   nav(name);
   scrollTo(0, 0);
-  if (!main.contains(document.activeElement)) main.focus({ preventScroll: true });        // who cannot see it hears that the screen is another one
+  // Move the focus so that screen readers announce the new screen.
+  if (!main.contains(document.activeElement)) main.focus({ preventScroll: true });
 }
 function nav(name) {
   const waiting = state.pipelines.filter(p => p.state !== 'run' && p.state !== 'move').length, here = name === 'p' || name === 'g' ? 'pipelines' : name;
@@ -55,23 +58,23 @@ function nav(name) {
 function frame() {
   nav(location.hash.split('/')[1] || '');
   const leader = state.members.find(m => m.is_leader);
-  render($('#link'), state.downSince || state.denied ? html`${icon('fail')}<span>${state.denied ? 'key refused' : 'no answer'}</span>`
-    : html`${icon('run')}<span title="This page talks to ${via()}">${via().replace(/^https?:\/\//, '')}</span>`);
+  render($('#link'), state.downSince || state.denied ? html`${icon('fail')}<span>${state.denied ? 'key rejected' : 'disconnected'}</span>`
+    : html`${icon('run')}<span title="Connected to ${via()}">${via().replace(/^https?:\/\//, '')}</span>`);
   $('#link').className = `link ${state.downSince || state.denied ? 'bad' : 'ok'}`;
   document.body.classList.toggle('stale', Boolean(state.downSince || state.staleSince || state.denied));
   const none = state.ready && !state.downSince && !leader;
   const up = state.members.filter(m => m.status !== 'UNREACHABLE'), isMajority = up.length * 2 > state.members.length;
-  render($('#notice'), state.denied && state.ready ? html`<p class="notice bad">${icon('fail')}<span><b>The key of this tab is refused.</b>
-      This is the last known state. <a href="./">Enter another key</a></span></p>`
+  render($('#notice'), state.denied && state.ready ? html`<p class="notice bad">${icon('fail')}<span><b>Your API key was rejected.</b>
+      Showing the last known status. <a href="./">Enter another key</a></span></p>`
     : state.downSince && Date.now() - state.downSince > 1200
-    ? html`<p class="notice bad">${icon('fail')}<span><b>No coordinator answers for ${ago(state.downSince)}.</b>
-        ${state.ready ? 'This is the last known state; running pipelines do not need a coordinator.' : `Tried ${via()}: ${state.why}.`} Trying on.</span></p>`
-    : none ? html`<p class="notice warn">${icon('wait')}<span><b>No leader.</b> Pipelines run on; changes wait until ${isMajority
-        ? 'one is elected, usually below a second' : `more than half of the coordinators run: ${up.length} of ${state.members.length} answer`}.</span></p>`
+    ? html`<p class="notice bad">${icon('fail')}<span><b>No coordinator has responded for ${ago(state.downSince)}.</b>
+        ${state.ready ? 'Showing the last known status. Running pipelines do not depend on the coordinators.' : `Tried ${via()}: ${state.why}.`} Retrying …</span></p>`
+    : none ? html`<p class="notice warn">${icon('wait')}<span><b>No leader.</b> Pipelines keep running, but changes are blocked until ${isMajority
+        ? 'a leader is elected, which usually takes less than a second' : `a majority of the coordinators is available (${up.length} of ${state.members.length} reachable)`}.</span></p>`
       : html``);
 }
 
-// find: one box for everything that has a name
+// ---- Search dialog for screens, pipelines, groups, workers and connectors ----
 const palette = $('#palette');
 let choice = 0;
 function found(text) {
@@ -79,7 +82,7 @@ function found(text) {
     ...SCREENS.filter(s => s[1]).map(s => ['go', s[1], `#/${s[0]}`, '']),
     ...state.pipelines.map(p => [p.state, p.path, `#/p/${encodeURIComponent(p.group)}/${encodeURIComponent(p.name)}`,
       p.state === 'run' ? `on ${p.worker_id}` : `${WORDS[p.state]} ${p.error || ''}`]),
-    ...[...new Set(state.pipelines.map(p => p.group))].map(g => ['group', g, `#/g/${encodeURIComponent(g)}`, 'group, its versions']),
+    ...[...new Set(state.pipelines.map(p => p.group))].map(g => ['group', g, `#/g/${encodeURIComponent(g)}`, 'group, version history']),
     ...state.workers.map(w => ['worker', w.id, `#/pipelines/${encodeURIComponent(`worker:${w.id}`)}`, `worker, ${w.status}`]),
     ...state.connectors.map(c => ['connector', c.name, `#/connectors/${encodeURIComponent(c.name)}`, `connector, ${c.connector_type}`]),
   ];
@@ -91,9 +94,9 @@ function paint() {
   const hit = ([kind, name, href, note], i) => html`<li id="hit${i}" role="option" aria-selected="${i === choice}"><a href="${href}" tabindex="-1">
     ${WORDS[kind] ? icon(kind) : html`<i></i>`}<b>${name}</b><span>${note}</span></a></li>`;
   render(palette, html`<input data-key="q" type="text" role="combobox" aria-expanded="true" aria-controls="hits" aria-activedescendant="hit${choice}"
-      placeholder="Name of a pipeline, worker, connector" autocomplete="off" spellcheck="false">
-    <ul id="hits" role="listbox">${list.map(hit)}${list.length ? '' : html`<li class="none">Nothing has this name.</li>`}</ul>
-    <p class="keys"><kbd>↑</kbd><kbd>↓</kbd> choose <kbd>Enter</kbd> open <kbd>Esc</kbd> close</p>`);
+      placeholder="Search pipelines, workers and connectors" autocomplete="off" spellcheck="false">
+    <ul id="hits" role="listbox">${list.map(hit)}${list.length ? '' : html`<li class="none">No results.</li>`}</ul>
+    <p class="keys"><kbd>↑</kbd><kbd>↓</kbd> select <kbd>Enter</kbd> open <kbd>Esc</kbd> close</p>`);
 }
 const find = () => { choice = 0; paint(); $('input', palette).value = ''; paint(); palette.showModal(); $('input', palette).focus(); };
 palette.addEventListener('input', () => { choice = 0; paint(); });
@@ -103,7 +106,8 @@ palette.addEventListener('keydown', e => {
   if (e.key === 'Enter') { const a = $('[aria-selected=true] a', palette); if (a) { location.hash = a.getAttribute('href'); palette.close(); } }
 });
 $('#find').addEventListener('click', find);
-$('.jump').addEventListener('click', e => { e.preventDefault(); main.focus(); });          // its address would be a screen
+// Handle the skip link here, because the router would treat #main as a screen.
+$('.jump').addEventListener('click', e => { e.preventDefault(); main.focus(); });
 $('#theme').addEventListener('click', () => {
   const chosen = document.documentElement.dataset.theme, dark = chosen ? chosen === 'dark' : matchMedia('(prefers-color-scheme: dark)').matches;
   localStorage.theme = document.documentElement.dataset.theme = dark ? 'light' : 'dark';
@@ -121,15 +125,15 @@ addEventListener('hashchange', route);
 watch(frame);
 for (await refresh(); !state.ready; await refresh()) {
   if (state.denied) {
-    render(main, html`<form class="key"><h1>This cluster asks for a key</h1>
-      <p class="why">A key of the role viewer is enough to look. It stays in this tab.</p>
-      <p class="fields"><input type="password" name="key" aria-label="Key" autocomplete="off" required><button class="button main">Open</button></p>
-      ${sessionStorage['perun key'] ? html`<p class="why">${icon('fail')} This key is not known here.</p>` : ''}</form>`);
+    render(main, html`<form class="key"><h1>This cluster requires an API key</h1>
+      <p class="why">A key with the viewer role is enough for read-only access. The key is stored only in this browser tab.</p>
+      <p class="fields"><input type="password" name="key" aria-label="API key" autocomplete="off" required><button class="button main">Sign in</button></p>
+      ${sessionStorage['perun key'] ? html`<p class="why">${icon('fail')} Invalid API key.</p>` : ''}</form>`);
     $('input', main).focus();
     await new Promise(done => { $('form', main).onsubmit = e => { e.preventDefault(); sessionStorage['perun key'] = $('input', main).value; done(); }; });
   } else await new Promise(done => setTimeout(done, 400));
 }
-start();                                                   // the first picture does not wait for the history
+start(); // Not awaited, so that the first paint does not wait for the event history.
 await route();
 performance.mark('painted');
 setInterval(frame, 1000);

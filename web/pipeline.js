@@ -1,4 +1,4 @@
-// Why does it not run, and what happened to it?
+// Pipeline screen. Shows one pipeline's status, program, operator counters, live inputs and history.
 import { html, icon, render, rate, count, clock, $ } from './dom.js';
 import { baseOf, replicas, state, total, watch, watchOperators, WORDS } from './store.js';
 import { get, send } from './api.js';
@@ -10,12 +10,12 @@ const RETRY_MS = 1000;
 
 export const title = ([group, name]) => `${group}/${name}`;
 
-// One story as this pipeline saw it.
+// Returns [headline, details] for the part of an activity that concerns the pipeline `path`.
 function told(story, path) {
   const move = story.moves?.find(m => m.path === path);
   if (!move) return tell(story);
-  if (!move.end) return [`Waits on ${move.to}`, story.worker ? `since ${story.worker} was lost` : move.reason];
-  const why = story.worker ? `${move.after} ms after ${story.worker} was lost: ${story.why}` : `${move.reason === 'manual' ? 'asked for' : move.reason}, ${move.after} ms`;
+  if (!move.end) return [`Waiting to start on ${move.to}`, story.worker ? `since ${story.worker} was lost` : move.reason];
+  const why = story.worker ? `${move.after} ms after ${story.worker} was lost: ${story.why}` : `${move.reason === 'manual' ? 'manual migration' : move.reason}, ${move.after} ms`;
   return [`Moved to ${move.to}`, why];
 }
 
@@ -23,47 +23,50 @@ function cause(p) {
   const others = stories(state.events).find(s => s.kind === 'unreached' && s.path === p.path);
   const [connector] = [...state.health || []].find(([, health]) => health.waiting.includes(p.path)) || [];
   const next = p.state === 'wait'
-    ? `${p.worker_id || 'The cluster'} goes on trying; it runs by itself as soon as the cause is gone. What its broker session holds waits for it.`
-    : 'It is tried again after 1, 2, 4 .. 30 s.';
-  return html`<div class="reason"><b>Why it does not run</b><ul><li>${p.error || 'It has just been assigned.'}${connector
+    ? `${p.worker_id || 'The cluster'} keeps retrying, and the pipeline starts automatically once the problem is fixed. Messages in its broker session stay queued.`
+    : 'The pipeline is retried with exponential backoff, from 1 s up to 30 s.';
+  return html`<div class="reason"><b>Why this pipeline is not running</b><ul><li>${p.error || 'The pipeline was just assigned to a worker.'}${connector
     ? html`. <a href="#/connectors/${encodeURIComponent(connector)}">Connector ${connector}</a>` : ''}</li>
-    ${others ? html`<li>${tell(others)[1]}: no other worker reaches it either.</li>` : ''}<li>${next}</li></ul></div>`;
+    ${others ? html`<li>Other workers cannot reach the connector either (${tell(others)[1]}).</li>` : ''}<li>${next}</li></ul></div>`;
 }
 
 function siblings(p) {
   const all = replicas(p.group, p.base);
   const one = r => html`<a href="#/p/${encodeURIComponent(r.group)}/${encodeURIComponent(r.name)}" ${r === p ? html`aria-current="page"` : ''}>
     ${icon(r.state, WORDS[r.state])} ${r.name} on ${r.worker_id || 'no worker'}, ${rate(r.inRate)}/s</a>`;
-  return all.length < 2 ? '' : html`<p class="facts" id="replicas"><span>All <b>${all.length}</b> replicas: <b>${count(total(all, 'in'))}</b> in (each counts all that it reads),
+  return all.length < 2 ? '' : html`<p class="facts" id="replicas"><span>All <b>${all.length}</b> replicas: <b>${count(total(all, 'in'))}</b> in (counted once per receiving replica),
     <b>${count(total(all, 'out'))}</b> out</span>${all.map(one)}</p>`;
 }
 
 function head(p, { base, version, refused }) {
   const others = state.workers.filter(w => w.status === 'ready' && w.id !== p.worker_id);
-  return html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / <a href="#/g/${encodeURIComponent(p.group)}" title="Its versions, and the way back">${p.group}</a></p>
-    <div class="titled"><h1>${p.name}</h1><span class="state">${icon(p.state)}${WORDS[p.state]}${p.worker_id ? ` on ${p.worker_id}` : ', on no worker'}</span>
+  return html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / <a href="#/g/${encodeURIComponent(p.group)}" title="Version history and rollback">${p.group}</a></p>
+    <div class="titled"><h1>${p.name}</h1><span class="state">${icon(p.state)}${WORDS[p.state]}${p.worker_id ? ` on ${p.worker_id}` : ', unassigned'}</span>
       <span class="end">
         <select class="button" id="target" aria-label="Move to another worker"><option value="">Move to …</option>${others.map(w => html`<option>${w.id}</option>`)}</select>
         <a class="button" href="#/deploy/${encodeURIComponent(p.group)}/${encodeURIComponent(base)}">Edit</a></span></div>
     <p class="facts"><span><b>${rate(p.inRate)}</b>/s in</span><span><b>${rate(p.outRate)}</b>/s out</span>
-      <span><b>${count(p.in || 0)}</b> in, <b>${count(p.out || 0)}</b> out since it began here</span>
+      <span><b>${count(p.in || 0)}</b> in, <b>${count(p.out || 0)}</b> out since starting on this worker</span>
       ${p.filtered >= 0 ? html`<span><b>${count(p.filtered)}</b> without output</span><span class="${p.errors ? 'bad' : ''}"><b>${count(p.errors)}</b> errors</span>
-        <span><b>${count(p.rejected)}</b> rejected</span><span><b>${count(p.doubled)}</b> came again</span>` : ''}<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>, epoch ${p.epoch}</span></p>
-    ${siblings(p)}${refused ? html`<p class="reason" role="alert">${icon('fail')} Not moved: ${refused}</p>` : ''}
+        <span><b>${count(p.rejected)}</b> rejected</span><span><b>${count(p.doubled)}</b> possible duplicates</span>` : ''}<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>, epoch ${p.epoch}</span></p>
+    ${siblings(p)}${refused ? html`<p class="reason" role="alert">${icon('fail')} Could not move the pipeline: ${refused}</p>` : ''}
     ${p.state === 'run' || p.state === 'move' ? '' : cause(p)}`;
 }
 
-// The rows of a program: a line with several operators has one for each. [{ line, isFirst, text, operators }]
+// Splits a program into display rows of the form { line, isFirst, text, operators }. A source line with several
+// operators gets one row per operator.
 function layout({ source, operators }) {
   const byLine = Map.groupBy(operators, o => o.line);
   return source.replace(/\n$/, '').split('\n').flatMap((text, i) => {
-    const chars = [...text], parts = [...Map.groupBy(byLine.get(i + 1) || [], o => o.column)].sort((a, b) => a[0] - b[0]);       // columns count code points
+    // Operator columns count Unicode code points.
+    const chars = [...text], parts = [...Map.groupBy(byLine.get(i + 1) || [], o => o.column)].sort((a, b) => a[0] - b[0]);
     return (parts.length ? parts : [[1, []]]).map(([column, mine], n) => ({ line: i + 1, isFirst: !n, operators: mine,
       text: (n ? '    ' : '') + chars.slice(n ? column - 1 : 0, parts[n + 1] && parts[n + 1][0] - 1).join('') }));
   });
 }
 
-// How many events came to the operators of a row and left them. Those of a declaration loop are one row for many streams.
+// Counts the events that entered and left a row's operators. A row in a declaration loop sums over all generated
+// streams.
 function flow(row, flowing) {
   const counted = row.operators.map(o => flowing.get(`${o.stream} ${o.position}`)).filter(Boolean), streams = [...Map.groupBy(counted, c => c.stream).values()];
   return counted.length ? { in: total(streams.map(s => s[0]), 'events_in'), out: total(streams.map(s => s.at(-1)), 'events_out'),
@@ -71,7 +74,8 @@ function flow(row, flowing) {
 }
 const passage = f => f ? html`<span class="count" title="${f.steps.slice(0, 20).join('\n')}">${count(f.in)} in, ${count(f.out)} out</span>` : '';
 
-// `ended`: line -> how many of the last inputs end there. That is said beside the first operator of the line that keeps some back.
+// Renders the program with its counters. `ended` maps a line number to the number of traced inputs that stopped there.
+// That number appears next to the line's first operator that emits fewer events than it receives.
 function code(rows, { ended, flowing }) {
   const flows = rows.map(row => flow(row, flowing)), stoppers = new Map();
   rows.forEach((row, i) => { if (!stoppers.has(row.line) && flows[i]?.in > flows[i]?.out && row.operators[0].name !== 'from') stoppers.set(row.line, i); });
@@ -79,16 +83,17 @@ function code(rows, { ended, flowing }) {
   return html`<div class="code">${rows.map((row, i) => html`<div><span>${row.isFirst ? row.line : ''}</span><code>${colour(row.text)}</code><span class="counts">${
     isEnd(row, i) ? mark(ended.get(row.line), row.line) : ''}${passage(flows[i])}</span></div>`)}</div>`;
 }
-const program = (rows, counts, problem) => html`<header><h2>Program</h2></header>${rows ? code(rows, counts) : html`<p class="empty pad">${problem || 'Reading …'}</p>`}`;
+const program = (rows, counts, problem) => html`<header><h2>Program</h2></header>${rows ? code(rows, counts) : html`<p class="empty pad">${problem || 'Loading …'}</p>`}`;
 
 export function mount(root, [group, name]) {
   const path = `${group}/${name}`, shown = { base: baseOf(name), version: 0, refused: '' };
   let rows = null, isGone = false, problem = '', again = 0, isLeft = false, loads = 0, loaded = null;
   const counts = { ended: new Map(), flowing: new Map() };
   render(root, html`<div id="head"></div><div class="two"><section class="panel" id="program"></section>
-    <section class="panel" id="live"></section><section><h2>What happened to it</h2><ol class="brief" id="past"></ol></section></div>`);
+    <section class="panel" id="live"></section><section><h2>History</h2><ol class="brief" id="past"></ol></section></div>`);
 
-  const own = story => story.raw.find(e => /^group_/.test(e.kind) && (e.detail?.name || e.subject.id) === group);        // among those of other groups
+  // Finds this group's event in an activity, which may cover several groups.
+  const own = story => story.raw.find(e => /^group_/.test(e.kind) && (e.detail?.name || e.subject.id) === group);
   const isMine = s => s.path === path || s.moves?.some(m => m.path === path)
     || s.raw.some(e => e.detail?.group === group && e.detail?.pipeline === name)
     || own(s);
@@ -97,13 +102,13 @@ export function mount(root, [group, name]) {
     return html`<li data-key="${story.key}"><time>${clock(story.at)}</time><span><b>${a}</b> ${b}</span></li>`;
   };
   const update = () => {
-    if (isLeft) return;                                    // an answer that came late
+    if (isLeft) return; // Ignore responses that arrive after the user has left this screen.
     const p = state.byId.get(path), mine = stories(state.events).filter(isMine).slice(0, 8);
     render($('#head'), !isGone && p ? head(p, shown)
-      : html`<p class="crumb"><a href="#/pipelines">Pipelines</a></p><h1>${path}</h1><p class="empty">${problem || 'Looking for it …'}</p>`);
+      : html`<p class="crumb"><a href="#/pipelines">Pipelines</a></p><h1>${path}</h1><p class="empty">${problem || 'Loading …'}</p>`);
     $('.two', root).hidden = isGone;
     render($('#program'), program(rows, counts, problem));
-    render($('#past'), mine.length ? html`${mine.map(past)}` : html`<li><span class="empty">Nothing in the history.</span></li>`);
+    render($('#past'), mine.length ? html`${mine.map(past)}` : html`<li><span class="empty">No events.</span></li>`);
   };
   const load = async () => {
     const mine = ++loads;
@@ -120,7 +125,8 @@ export function mount(root, [group, name]) {
     }
     update();
   };
-  const look = () => {                                     // another program comes with another epoch, once that runs
+  // Reload the program when the epoch or status changes, because a new version may now be running.
+  const look = () => {
     const p = state.byId.get(path), now = `${p?.pipeline_id} ${p?.epoch} ${p?.status}`;
     if (now !== loaded) load();
     loaded = now;

@@ -1,4 +1,5 @@
-// What the page knows, kept fresh: the event stream says that something changed, the lists say what.
+// The dashboard's copy of the cluster state. When the event stream signals a change, the store refetches the lists of
+// pipelines and workers and notifies the screens.
 import { get, follow, known } from './api.js';
 
 export const state = {
@@ -12,7 +13,7 @@ export const watch = f => { listeners.add(f); return () => listeners.delete(f); 
 let frame = 0;
 const changed = () => { frame ||= requestAnimationFrame(() => { frame = 0; for (const f of listeners) f(state); }); };
 
-const counters = new Map();                 // "group/pipeline" -> last counters and rates
+const counters = new Map(); // Maps "group/pipeline" to its latest counters and rates.
 
 async function guarded(work) {
   try {
@@ -25,14 +26,15 @@ async function guarded(work) {
   changed();
 }
 
-// Small, and not in the log: who answers, and how far the others are.
+// Stores the coordinators' reachability and lag. These are not in the Raft log, so they change without a cluster event.
 function meet(members) {
   known(members.members.map(m => m.address));
   Object.assign(state, { members: members.members, term: members.term, quorum: members.quorum, tolerated: members.failures_tolerated, staleSince: members.stale_since || '' });
 }
 const look = async () => meet(await get('/members'));
 
-// Answers overtake each other. An older list must not replace a newer one: nothing would ask again before the next change.
+// Wraps a request so that out-of-order responses are ignored. Otherwise an old list could replace a newer one and
+// remain until the next change.
 function inOrder(ask, take) {
   let asked = 0, taken = 0;
   return async () => {
@@ -44,7 +46,8 @@ function inOrder(ask, take) {
 }
 const connectors = inOrder(() => get('/connectors?limit=1000'), answer => { state.connectors = answer.connectors; });
 
-// The first picture has the connectors, too; from then on events say when they change.
+// Loads pipelines, workers and coordinators. The first call also loads the connectors, which are later reloaded on
+// connector events.
 const lists = inOrder(() => Promise.all([get('/topology'), get('/workers?limit=1000'), look(), state.ready || connectors()]), ([topology, workers]) => {
   state.workers = workers.workers;
   state.pipelines = topology.groups.flatMap(g => g.pipelines.map(p => {
@@ -56,34 +59,36 @@ const lists = inOrder(() => Promise.all([get('/topology'), get('/workers?limit=1
 });
 export const refresh = () => guarded(lists);
 
-// A move that cannot arrive because of its connector is a wait, whatever it is called.
+// Maps API statuses to display states. A migration blocked by an error, such as an unreachable connector, is shown as
+// waiting.
 const STATES = { Running: 'run', Migrating: 'move', Deploying: 'wait', Failed: 'fail', Quarantined: 'stop', Stopped: 'no' };
 const word = p => p.status === 'Migrating' && p.error ? 'wait' : STATES[p.status] || 'wait';
-export const baseOf = name => name.replace(/#\d+$/, '');       // replicas are px#0, px#1
+export const baseOf = name => name.replace(/#\d+$/, ''); // Strips the replica suffix, so "px#1" becomes "px".
 export const replicas = (group, base) => state.pipelines.filter(p => p.group === group && p.base === base);
 export const total = (list, key) => list.reduce((sum, p) => sum + (p[key] || 0), 0);
-// The workers that run a pipeline of this group, with all its replicas.
+// Returns a function that lists the workers running any replica of a named pipeline in `group`.
 export const homes = group => name => {
   const ids = replicas(group, name).map(p => p.worker_id || 'no worker');
   return [...new Set(ids)].join(', ');
 };
-export const WORDS = { run: 'runs', move: 'moves', wait: 'waits', fail: 'failed', stop: 'quarantined', no: 'stopped' };
+export const WORDS = { run: 'running', move: 'migrating', wait: 'waiting', fail: 'failed', stop: 'quarantined', no: 'stopped' };
 
-const rows = new Map();                     // "group/pipeline" -> what its worker said last
+const rows = new Map(); // Maps "group/pipeline" to the latest metrics reported by its worker.
 
-// Each second come the counters that have changed.
+// Merges the changed counters, which arrive every second, and recomputes rates, totals and connector health.
 function measure({ pipelines }) {
   const now = performance.now(), sum = { in: 0, out: 0, lost: 0, given: 0, rejected: 0, doubled: 0 }, health = new Map();
   for (const m of pipelines) rows.set(`${m.group}/${m.pipeline_name}`, { ...m, at: now });
   for (const p of state.pipelines) {
     const m = rows.get(p.path), old = counters.get(p.path);
     if (!m) continue;
-    // Rates over the last 5 s; a new instance counts from 0 again, so its window begins anew.
+    // Rates are averaged over the last 5 s. A new instance counts from 0, so the earlier samples are discarded.
     const isSame = old && m.events_in >= old.in && m.worker_id === old.worker, seen = isSame ? old.seen : [];
     seen.push([now, m.events_in, m.events_out]);
     if (seen.length > 6) seen.shift();
     const span = (now - seen[0][0]) / 1000, per = (i, before) => (span ? Math.max(0, seen.at(-1)[i] - seen[0][i]) / span : before);
-    const past = isSame ? old.past : old ? [old.past[0] + old.lost, old.past[1] + old.given, old.past[2] + old.doubled] : [0, 0, 0];        // by those before it
+    // Carry over the loss and duplicate counts of earlier instances.
+    const past = isSame ? old.past : old ? [old.past[0] + old.lost, old.past[1] + old.given, old.past[2] + old.doubled] : [0, 0, 0];
     const c = { in: m.events_in, out: m.events_out, inRate: per(1, old?.inRate), outRate: per(2, old?.outRate), worker: m.worker_id, seen,
       filtered: m.events_filtered, errors: m.errors, rejected: m.rejected, past, lost: m.missing + m.unaccounted, given: m.lost, doubled: m.repeated || 0 };
     counters.set(p.path, c);
@@ -98,22 +103,24 @@ function measure({ pipelines }) {
       health.set(h.connector_name, all);
     }
   }
-  if (!state.health) sum.in = sum.out = null;               // a rate takes two looks
+  if (!state.health) sum.in = sum.out = null; // A rate needs two samples.
   else state.history.push([sum.in, sum.out]);
   Object.assign(state, { ...sum, health });
   if (state.history.length > 90) state.history.shift();
   changed();
 }
 
-const LOSSES = ['session_lost', 'state_lost'];            // nobody can count these: the history tells them, for as long as it goes back
+// Data losses of unknown size. They have no counter and are visible only while they remain in the event history.
+const LOSSES = ['session_lost', 'state_lost'];
 
-// However often it is asked for at once, it is done once.
+// Wraps `work` so that all calls within 30 ms result in a single run.
 const soon = work => { let timer = 0; return () => { timer ||= setTimeout(() => { timer = 0; work(); }, 30); }; };
 const stir = soon(refresh);
 
 const reconnected = soon(() => guarded(connectors));
 
-// The newest events, and all since the last worker was lost: half of that story would be a wrong one. Returns [events, index of the last].
+// Loads the recent events, going back at least to the last worker loss so that its failover is shown in full. Returns
+// [events, index of the last event].
 async function past() {
   const [newest, { events: [loss] }] = await Promise.all([get('/events?last=600'), get('/events?last=1&kind=worker_lost')]);
   const first = newest.events.findIndex(e => e.kind === 'worker_lost');
@@ -127,7 +134,8 @@ async function past() {
   }
 }
 
-// A large group alone fills the newest events with its placements: deployments before those are asked for by themselves.
+// Loads deployment events that are older than the `known` events. This is needed because the placement events of one
+// large group can fill the whole recent history.
 async function deployments(known) {
   const answers = await Promise.all(['group_created', 'group_updated'].map(kind => get(`/events?last=50&kind=${kind}`)));
   const seen = new Set(known.filter(e => /^group_/.test(e.kind)).map(e => e.index));
@@ -136,7 +144,7 @@ async function deployments(known) {
 
 let focus = null, reopen = () => {};
 
-// The stream also brings what the operators of this pipeline count, until the function that is returned is called.
+// Subscribes to the operator counters of the pipeline `path`. Returns a function that unsubscribes.
 export function watchOperators(path, show) {
   focus = { path, show };
   reopen();
@@ -150,25 +158,27 @@ export async function start() {
     [state.events, place.since] = await past();
     state.events.unshift(...await deployments(state.events));
     state.losses = (await Promise.all(LOSSES.map(kind => get(`/events?last=100&kind=${kind}`)))).flatMap(answer => answer.events);
-    await connectors();                                    // again: what changed in between is in that history, not in the stream
+    // Reload the connectors, because the stream will not report changes made before the history was fetched.
+    await connectors();
   });
-  // A browser keeps six connections per host: a page that nobody sees must not hold one.
+  // Browsers allow only six connections per host, so a hidden page closes its stream.
   let stream = null;
   const take = event => {
     state.events.push(event);
     if (LOSSES.includes(event.kind)) state.losses.push(event);
-    if (state.events.length > 10000) state.events.splice(0, 1000);          // as many as the cluster keeps
+    if (state.events.length > 10000) state.events.splice(0, 1000); // Keep as many events as the cluster does.
     if (/^connector_/.test(event.kind)) reconnected();
     stir();
   };
-  // The state has changed without an event, or another coordinator answers now.
+  // Refresh when the applied index changes. This catches changes that have no event, and a switch to another
+  // coordinator.
   const count = news => {
     if (news.applied_index !== applied) stir();
     applied = news.applied_index;
     measure(news);
   };
   const on = { fact: take, counters: count, members: news => guarded(() => meet(news)), operators: news => focus?.show(news.operators || []),
-    broken: () => guarded(look) };                           // finds out why
+    broken: () => guarded(look) }; // Send a normal request to find out why the stream ended.
   const open = () => { stream = new AbortController(); follow(place, focus?.path, on, stream.signal); };
   reopen = () => { if (stream) { stream.abort(); open(); } };
   const listen = () => {

@@ -1,22 +1,23 @@
-// What becomes of each input, live, and which condition stops it.
+// Live trace panel. Shows the outcome of each input and the conditions that filter inputs out.
 import { html, icon, render, count, clock, plural, $ } from './dom.js';
 import { stream } from './api.js';
 
 const SILENCE_MS = 10000, RETRY_MS = 1000, KEPT = 400, SHOWN = 60, RULES_KEPT = 100;
 export const ICONS = { out: 'out', no: 'no', skip: 'skip', held: 'held', rejected: 'fail', failed: 'fail' };
 
-// The words of `perun trace`.
+// Outcome labels, matching the output of `perun trace`.
 const word = fate => (fate === 'skip' ? 'not taken' : fate || 'unknown');
 export const sentence = t => `${word(t.fate)}${t.text ? `: ${t.text}` : ''}`;
-const moved = m => (m.why === 'restarted' ? `was started anew; runs on ${m.worker_id}, version ${m.version}`
-  : `${m.why === 'lost' ? `${m.from} was lost` : `moved from ${m.from}`}; runs on ${m.worker_id}${m.after_ms === null ? '' : ` after ${m.after_ms} ms`}`);
+const moved = m => (m.why === 'restarted' ? `Restarted on ${m.worker_id}, version ${m.version}`
+  : `${m.why === 'lost' ? `${m.from} was lost` : `Moved from ${m.from}`}. Resumed on ${m.worker_id}${m.after_ms === null ? '' : ` after ${m.after_ms} ms`}`);
 
-// A viewer gets no payloads.
+// Renders one trace entry. The payload is absent for users with the viewer role.
 const row = t => t.note ? html`<li data-key="${t.serial}"><time>${clock(t.at)}</time>${icon(t.icon)}<b>${t.note}</b></li>`
   : html`<li data-key="${t.serial}" class="fate-${t.fate}"><time>${clock(t.at)}</time>${icon(ICONS[t.fate] || 'skip')}<b>${sentence(t)}</b>
   <code title="${t.payload}">${t.topic}  ${t.payload}${t.truncated ? '…' : ''}</code></li>`;
 
-// The same reason a hundred times is one line, with the range of the first value: it shows how near the inputs came.
+// Merges identical filter reasons into one entry. The entry tracks the range of the first field's values, which shows
+// how close the inputs came to matching.
 function add(rules, { operator, text, count: n, field, low, high }) {
   const key = `${operator} ${text}`, known = rules.get(key) || { key, text, n: 0, line: operator, low: Infinity, high: -Infinity };
   known.n += n;
@@ -27,28 +28,30 @@ function add(rules, { operator, text, count: n, field, low, high }) {
 const reason = r => html`<li data-key="${r.key}"><b>${count(r.n)}</b><span>${r.text}${r.field
   ? html`<small>; ${r.field} was ${r.low === r.high ? r.low : `${r.low} to ${r.high}`}</small>` : ''}</span></li>`;
 
-// `told(ends)`: where inputs end, for the lines of the program. Returns [what stops it, what shows those of one line alone].
+// Mounts the panel. `onReasons` receives the number of inputs stopped by each condition, with its program line. Returns
+// [a function that stops the trace, a function that toggles filtering by line].
 export function mount(root, [group, name], told) {
   const path = `/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}/trace`, list = [], rules = new Map(), fates = {};
-  let serial = 0, drawn = [], all = 0, only = '', onlyLine = 0, isHeld = false, problem = 'Asking its worker …', asking = null, due = 0;
-  render(root, html`<header><h2>Inputs, live</h2><span class="end" id="holding"></span></header><div class="chips" id="fates"></div>
+  let serial = 0, drawn = [], all = 0, only = '', onlyLine = 0, isHeld = false, problem = 'Connecting to the worker …', asking = null, due = 0;
+  render(root, html`<header><h2>Live inputs</h2><span class="end" id="holding"></span></header><div class="chips" id="fates"></div>
     <ul class="reasons" id="reasons"></ul><ol class="trace" id="trace" tabindex="0" aria-label="Live inputs, newest first"></ol>`);
   const rows = $('#trace', root);
 
   const update = () => {
     const seen = Object.keys(ICONS).filter(fate => fates[fate]).map(fate => [fate, fates[fate]]), ends = [...rules.values()].sort((a, b) => b.n - a.n);
-    const isPointedAt = drawn.length && rows.matches(':hover');                       // then the list stands still, and nothing pushes it down
+    // Freeze the list and its position while the pointer is over it.
+    const isPointedAt = drawn.length && rows.matches(':hover');
     if (!isHeld && !isPointedAt) drawn = [...list];
     const missed = serial - (drawn[0]?.serial || 0);
-    render($('#holding', root), html`${missed ? `${missed} new` : ''}<button type="button" class="chip" id="hold" aria-pressed="${isHeld}">${isHeld ? 'Go on' : 'Hold'}</button>`);
+    render($('#holding', root), html`${missed ? `${missed} new` : ''}<button type="button" class="chip" id="hold" aria-pressed="${isHeld}">${isHeld ? 'Resume' : 'Pause'}</button>`);
     render($('#fates', root), html`${[['', all], ...seen].map(([fate, n]) => html`<button type="button" class="chip" data-fate="${fate}" aria-pressed="${fate === only}">
       ${fate ? icon(ICONS[fate]) : ''}${fate ? word(fate) : 'all'} <b>${count(n)}</b></button>`)}${onlyLine
-      ? html`<button type="button" class="chip" id="line" aria-pressed="true" title="Show all lines again">line ${onlyLine}</button>` : ''}`);
+      ? html`<button type="button" class="chip" id="line" aria-pressed="true" title="Clear the line filter">line ${onlyLine}</button>` : ''}`);
     render($('#reasons', root), html`${ends.slice(0, isPointedAt ? $('#reasons', root).childElementCount : 3).map(reason)}`);
     told(ends);
     const isAt = t => t.operator === onlyLine || t.reasons?.some(r => r.line === onlyLine);
     const shown = drawn.filter(t => (!only || t.fate === only) && (!onlyLine || isAt(t))).slice(0, SHOWN);
-    const empty = problem || (shown.length ? '' : drawn.length ? 'None of the last inputs is.' : 'Waiting for the first input …');
+    const empty = problem || (shown.length ? '' : drawn.length ? 'No recent inputs match the filter.' : 'Waiting for the first input …');
     render(rows, html`${empty ? html`<li data-key="none"><span class="empty">${empty}</span></li>` : ''}${shown.map(row)}`);
   };
   const soon = () => { due ||= requestAnimationFrame(() => { due = 0; update(); }); };
@@ -68,11 +71,11 @@ export function mount(root, [group, name], told) {
     while (!signal.aborted) {
       try {
         for await (const [kind, data] of stream(path, signal, SILENCE_MS)) { on[kind]?.(data); soon(); }
-      } catch (e) { if (!signal.aborted) { problem = e.status ? e.message : 'No answer from the coordinator'; soon(); } }
+      } catch (e) { if (!signal.aborted) { problem = e.status ? e.message : 'No response from the coordinator'; soon(); } }
       await new Promise(done => setTimeout(done, RETRY_MS));
     }
   };
-  const listen = () => {                                    // who does not look costs nothing, and holds no connection
+  const listen = () => { // Trace only while the page is visible, to save server work and a browser connection.
     asking?.abort();
     asking = document.hidden ? null : new AbortController();
     if (asking) ask(asking.signal);
@@ -94,4 +97,4 @@ export function mount(root, [group, name], told) {
 }
 
 export const mark = (n, line) => html`<button type="button" class="count" data-line="${line}"
-  title="${plural(n, 'input')} of those looked at went no further. Show them">${count(n)} end here</button>`;
+  title="${plural(n, 'traced input')} stopped at this line. Click to filter the trace.">${count(n)} stopped here</button>`;

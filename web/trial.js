@@ -1,9 +1,11 @@
-// What would these events become, and what do they become now? Nothing is published: a coordinator runs both programs aside.
+// Tests events against the edited program and compares the results with the deployed program. A coordinator runs both
+// programs in isolation, so nothing is published.
 import { html, icon, plural } from './dom.js';
 import { send } from './api.js';
 import { ICONS, sentence } from './trace.js';
 
-// A line is a topic, a blank and a payload. Either may be a string as JSON writes it, behind a backslash: \"hall 2/oven".
+// Each line contains a topic, a space and a payload. Either part may be written as a backslash followed by a JSON
+// string, as in \"hall 2/oven".
 const QUOTED = /^\\("(?:[^"\\\0-\x1f]|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*")/;
 const quoted = text => `\\${JSON.stringify(text)}`;
 const parse = lines => lines.split('\n').map(l => l.trim()).filter(Boolean).map(l => {
@@ -13,20 +15,22 @@ const parse = lines => lines.split('\n').map(l => l.trim()).filter(Boolean).map(
 const line = ({ topic, payload }) =>
   `${/\s|^\\/.test(topic) ? quoted(topic) : topic} ${/[\r\n]|^[\s\\]|\s$/.test(payload) ? quoted(payload) : payload}`;
 
-// `events`: a list, or "live". Returns [{ topic, payload, now, before }] with lists of results; `before` undefined: no program to compare with.
+// Runs a test. `events` is a list of events, or "live" to capture real inputs. Returns [{ topic, payload, now, before
+// }], where `now` and `before` are the results of the edited and the deployed program. `before` is undefined if there
+// is no program to compare with.
 async function run(source, against, events) {
   const { after, before, live } = await send('POST', '/trial', { source, against, events });
   if (live && !live.events.length) {
-    throw new Error(live.too_long ? `${plural(live.too_long, 'input')} came, too long to be taken. Paste one.` : 'No input came within 4 s. Try again, or paste one.');
+    throw new Error(live.too_long ? `${plural(live.too_long, 'input')} exceeded the capture size limit. Paste an event instead.` : 'No input arrived within 4 s. Try again, or paste an event.');
   }
   const of = (program, i) => program?.valid ? program.results.filter(r => r.message === i) : undefined;
   return (live?.events || events).map((event, i) => ({ ...event, now: of(after, i) || [], before: of(before, i) }));
 }
 export const tried = async (source, against, lines) => (lines.trim() ? run(source, against, parse(lines)) : []);
-// The next inputs of the pipeline that runs, as such lines.
+// Captures the next inputs of the running pipeline and returns them as "topic payload" lines.
 export const live = async (source, against) => (await run(source, against, 'live')).map(line).join('\n');
 
-// A payload is told only if it is another one than came in.
+// Describes one result. An output payload is shown only if it differs from the input.
 const one = (r, payload) => `${sentence(r)}${r.payloads.filter(p => p !== payload).map(p => ` ${p}`)}`;
 const all = (list, payload) => list.map(r => one(r, payload)).join('; ');
 const end = list => JSON.stringify(list.map(r => [r.fate, r.outputs, r.payloads]));
@@ -34,10 +38,10 @@ const isOther = t => t.before !== undefined && end(t.before) !== end(t.now);
 
 export function sum(list) {
   const other = list.filter(isOther).length;
-  return !list.length ? 'with events of your own' : !list.some(t => t.before) ? plural(list.length, 'event')
-    : other ? `${other} of ${plural(list.length, 'event')} ${other === 1 ? 'ends' : 'end'} otherwise than now` : `${plural(list.length, 'event')}, as now`;
+  return !list.length ? 'enter sample events' : !list.some(t => t.before) ? plural(list.length, 'event')
+    : other ? `${other} of ${plural(list.length, 'event')} ${other === 1 ? 'has' : 'have'} a different outcome` : `${plural(list.length, 'event')}, outcomes unchanged`;
 }
 
-export const rows = list => html`<ol class="trace tried" tabindex="0" aria-label="What becomes of the events">${list.toSorted((a, b) => isOther(b) - isOther(a)).map(t => html`
+export const rows = list => html`<ol class="trace tried" tabindex="0" aria-label="Test results">${list.toSorted((a, b) => isOther(b) - isOther(a)).map(t => html`
   <li class="${isOther(t) ? 'other' : ''} fate-${t.now[0]?.fate}">${icon(ICONS[t.now[0]?.fate] || 'skip')}<b>${all(t.now, t.payload)}</b>
-  ${isOther(t) ? html`<em>now: ${all(t.before, t.payload)}</em>` : ''}<code title="${t.payload}">${t.topic}  ${t.payload}</code></li>`)}</ol>`;
+  ${isOther(t) ? html`<em>Deployed version: ${all(t.before, t.payload)}</em>` : ''}<code title="${t.payload}">${t.topic}  ${t.payload}</code></li>`)}</ol>`;

@@ -1,4 +1,4 @@
-// Just enough of VPL to colour a program, and to complete its words.
+// Syntax highlighting and completion for VPL programs.
 import { html, raw } from './dom.js';
 const TOKEN = /(#[^\n]*|\/\*[\s\S]*?\*\/)|("(?:[^"\\]|\\[\s\S])*"?)|(\d+(?:\.\d+)?(?:ns|us|ms|[smhd])?\b)|([A-Za-z_]\w*)|(\s+)|([\s\S])/g;
 const KEYWORD = /^(stream|event|connector|type|let|const|var|fn|pattern|import|and|or|not|in|is|if|then|else|true|false|null|return|for|while|emit|extends)$/;
@@ -16,7 +16,8 @@ export function colour(text) {
 export const OPERATORS = `from where to emit select window aggregate partition_by having distinct changed debounce throttle limit first lookup on within not filter
   print log process allowed_lateness watermark context`.split(/\s+/);
 
-// [[word, what it lacks]]: operators behind a dot, connectors in .from( and .to(. Nothing in strings and comments, nor within a word.
+// Returns completions as [word, text to insert]. It suggests operators after a dot, and connectors after ".from(" or
+// ".to(". There are no suggestions in strings, in comments or in the middle of a word.
 export function completions(text, at, connectors) {
   const line = text.slice(text.lastIndexOf('\n', at - 1) + 1, at), [, comment, string] = [...line.matchAll(TOKEN)].at(-1) || [];
   if (comment || string || /\w/.test(text[at] || '')) return [];
