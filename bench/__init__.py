@@ -1,1 +1,1 @@
-"""Benchmarks; bench/run is the entry."""
+"""Benchmarks. Run them with bench/run."""

@@ -1,4 +1,4 @@
-"""Failover, deploy and memory of a real local cluster: 3 coordinators, 4 workers, one mosquitto, all on this machine."""
+"""Measures failover time, deployment time and memory use of a local cluster with 3 coordinators and 4 workers."""
 import contextlib
 import multiprocessing
 import os
@@ -14,7 +14,7 @@ KILLS_QUICK = 10
 
 
 def quantile(values, q):
-    """The q-quantile by nearest rank."""
+    """Returns the q-quantile, using the nearest-rank method."""
     ordered = sorted(values)
     return ordered[min(len(ordered) - 1, max(0, int(-(-q * len(ordered) // 1)) - 1))]
 
@@ -37,7 +37,7 @@ def deploy(api, name, topic_in, topic_out, wait=9):
 
 
 def worker_failover(cluster, repetitions):
-    """SIGKILL of the worker that runs a pipeline under load: ms until it delivers an event published after."""
+    """Kills a worker under load and measures the time in ms until its pipelines deliver newly published events."""
     cluster.add_mqtt_connector()
     for n in range(4):
         assert deploy(cluster.api(), f"f{n}", f"in/{n}", f"out/{n}")["status"] == "running"
@@ -51,12 +51,12 @@ def worker_failover(cluster, repetitions):
         rss.append(victim.process.rss_bytes() / 2**20)
         moment = time.monotonic()
         victim.kill()
-        wait_until(lambda: all(sink.first_sent_after(o, source, moment) for o in mine), 15, "output from elsewhere", every=0.005)
+        wait_until(lambda: all(sink.first_sent_after(o, source, moment) for o in mine), 15, "output from the new workers", every=0.005)
         values.append(max(sink.first_sent_after(o, source, moment) for o in mine) * 1000 - moment * 1000)
         sink.arrivals.clear()
         victim.start()
         cluster.wait_workers_ready()
-        wait_until(lambda: all(status == "Running" for _, status in cluster.placements().values()), 15, "all running")
+        wait_until(lambda: all(status == "Running" for _, status in cluster.placements().values()), 15, "all pipelines to run")
         if n % 10 == 9:
             print(f"  worker kill {n + 1}/{repetitions}: p50 {quantile(values, 0.5):.1f} ms so far", flush=True)
     source.stop()
@@ -66,7 +66,7 @@ def worker_failover(cluster, repetitions):
 
 
 def leader_failover(cluster, repetitions):
-    """SIGKILL of the leader: ms until the next write succeeds at a survivor."""
+    """Kills the Raft leader and measures the time in ms until another coordinator accepts a write."""
     values = []
     for n in range(repetitions):
         leader = cluster.wait_leader()
@@ -74,10 +74,10 @@ def leader_failover(cluster, repetitions):
         moment = time.monotonic()
         leader.kill()
         body = {"name": f"probe_{n}", "connector_type": "console", "params": {}}
-        wait_until(lambda: any(c.api.post("connectors", body).status in (200, 201) for c in survivors), 15, "a write", every=0.001)
+        wait_until(lambda: any(c.api.post("connectors", body).status in (200, 201) for c in survivors), 15, "a write to succeed", every=0.001)
         values.append((time.monotonic() - moment) * 1000)
         leader.start()
-        wait_until(lambda: all(c.raft()["leader_id"] for c in cluster.coordinators), 15, "all led")
+        wait_until(lambda: all(c.raft()["leader_id"] for c in cluster.coordinators), 15, "all coordinators to have a leader")
         cluster.wait_workers_ready()
         if n % 10 == 9:
             print(f"  leader kill {n + 1}/{repetitions}: p50 {quantile(values, 0.5):.1f} ms so far", flush=True)
@@ -85,7 +85,7 @@ def leader_failover(cluster, repetitions):
 
 
 def deploy_one(cluster, repetitions):
-    """POST of a group of one pipeline until the answer says running."""
+    """Measures the time in ms from deploying a single pipeline until the API reports it as running."""
     values = []
     for n in range(repetitions):
         began = time.monotonic()
@@ -98,7 +98,7 @@ def deploy_one(cluster, repetitions):
 
 
 def ask_by_command(cluster, repetitions):
-    """`perun get pipelines`, from the start of the process to its end."""
+    """Measures the total run time of `perun get pipelines` in ms."""
     values = []
     for _ in range(repetitions):
         began = time.monotonic()
@@ -107,13 +107,14 @@ def ask_by_command(cluster, repetitions):
     return stats("perun_get_ms", values, "ms", {"p50": 50})
 
 
-def probe_health(url, is_over, results):
-    """Times /health each 10 ms until told to end; a process of its own and in front of the others' queue for a processor (where that is
-    allowed), so that only the server can make it wait."""
+def probe_health(url, stop_event, results):
+    """Measures the latency of /health every 10 ms until `stop_event` is set.
+
+    The probe runs in a separate process with raised priority, if permitted, so that it measures only server delays."""
     with contextlib.suppress(PermissionError):
         os.setpriority(os.PRIO_PROCESS, 0, -15)
     api, values = Api(url), []
-    while not is_over.wait(0.01) or not values:
+    while not stop_event.wait(0.01) or not values:
         began = time.monotonic()
         assert api.get("/health").status == 200
         values.append((time.monotonic() - began) * 1000)
@@ -121,11 +122,11 @@ def probe_health(url, is_over, results):
 
 
 class HealthProbe:
-    """Times /health of one coordinator from `with` to its end; `values` in ms afterwards."""
+    """Context manager that probes a coordinator's /health. On exit, `values` holds the latencies in ms."""
 
     def __init__(self, coordinator):
-        self.is_over, self.results = multiprocessing.Event(), multiprocessing.Queue()
-        self.prober = multiprocessing.Process(target=probe_health, args=(coordinator.url, self.is_over, self.results), daemon=True)
+        self.stop_event, self.results = multiprocessing.Event(), multiprocessing.Queue()
+        self.prober = multiprocessing.Process(target=probe_health, args=(coordinator.url, self.stop_event, self.results), daemon=True)
         self.values = []
 
     def __enter__(self):
@@ -133,20 +134,20 @@ class HealthProbe:
         return self
 
     def __exit__(self, *_):
-        self.is_over.set()
+        self.stop_event.set()
         self.values = self.results.get(timeout=10)
         self.prober.join()
 
 
 def deploy_groups(cluster, count, source_of):
-    """`count` pipelines in 10 groups, from the first POST until all run: seconds."""
+    """Deploys `count` pipelines in 10 groups and returns the number of seconds until all are running."""
     began = time.monotonic()
     for g in range(10):
         pipelines = [{"name": f"p{n}", "source": source_of(g, n)} for n in range(count // 10)]
         answer = cluster.api().post("pipeline-groups?wait=0", {"name": f"k{g}", "pipelines": pipelines})
         assert answer.status == 201, answer
-    # The summary is small: asking for all placements again and again would itself keep a core busy.
-    wait_until(lambda: cluster.api().get("summary").json["active_pipeline_groups"] == 10, 60, "all groups running", every=0.02)
+    # Poll the small summary response. Polling all placements would keep a core busy.
+    wait_until(lambda: cluster.api().get("summary").json["active_pipeline_groups"] == 10, 60, "all groups to run", every=0.02)
     return time.monotonic() - began
 
 
@@ -157,12 +158,14 @@ def assert_all_run(cluster, count):
 def delete_groups(cluster):
     for g in range(10):
         assert cluster.api().delete(f"pipeline-groups/k{g}").status == 200
-    wait_until(lambda: all(w.api.get("/metrics").body.count(b"perun_pipeline_up{") == 0 for w in cluster.workers), 30, "all stopped")
+    wait_until(lambda: all(w.api.get("/metrics").body.count(b"perun_pipeline_up{") == 0 for w in cluster.workers), 30, "all pipelines to stop")
 
 
 def deploy_thousand(cluster, idle, count, repetitions):
-    """Deploys again and again; /health answers are timed meanwhile. In some more deployments it is an idle coordinator without a part in
-    them that is asked: what its answers wait for is the machine alone. One probe at a time: each of them takes part of the machine."""
+    """Deploys `count` pipelines repeatedly and measures the latency of /health during each deployment.
+
+    Additional rounds probe the unrelated coordinator `idle`, which shows the delay caused by machine load alone. Only
+    one probe runs at a time, because probes use CPU time too."""
     seconds, health, control = [], [], []
     for n in range(repetitions + max(1, repetitions // 4)):
         is_control = n >= repetitions
@@ -171,14 +174,14 @@ def deploy_thousand(cluster, idle, count, repetitions):
         assert_all_run(cluster, count)
         (control if is_control else health).extend(probe.values)
         delete_groups(cluster)
-        print(f"  deploy {n + 1}: {seconds[-1]:.3f} s, {len(health)} answers of /health so far", flush=True)
+        print(f"  deploy {n + 1}: {seconds[-1]:.3f} s, {len(health)} /health responses so far", flush=True)
     return [{"name": f"deploy_{count}_s", "value": max(seconds), "unit": "s", "n": len(seconds), "gate": 10 if count == 1000 else None},
             *stats("health_while_deploying_ms", health, "ms", {"p99": 5}),
             *stats("health_of_an_uninvolved_process_ms", control, "ms")]
 
 
 def growth_kib(cluster, count, source_of):
-    """What one of `count` pipelines adds to the resident memory of the workers."""
+    """Deploys `count` pipelines and returns the growth of the workers' resident memory in KiB per pipeline."""
     before = sum(w.process.rss_bytes() for w in cluster.workers)
     deploy_groups(cluster, count, source_of)
     assert_all_run(cluster, count)
@@ -186,7 +189,7 @@ def growth_kib(cluster, count, source_of):
 
 
 def memory_of_pipelines(count):
-    """The same filter with an MQTT connection each, and fed by injection alone: the difference is the connection's part."""
+    """Measures memory per pipeline with and without an MQTT connection. The difference is the cost of a connection."""
     with Cluster(coordinators=1, workers=4, worker_flags=["--max-pipelines", "1000"]) as cluster:
         cluster.add_mqtt_connector()
         connected = growth_kib(cluster, count, lambda g, p: program(f"k/{g}/{p}", f"ko/{g}/{p}"))
@@ -198,7 +201,7 @@ def memory_of_pipelines(count):
 
 
 def memory(cluster):
-    """Resident memory of idle processes."""
+    """Measures the resident memory of idle coordinators and workers."""
     coordinators = [c.process.rss_bytes() / 2**20 for c in cluster.coordinators]
     workers = [w.process.rss_bytes() / 2**20 for w in cluster.workers]
     return [{"name": "idle_coordinator_rss_mib", "value": max(coordinators), "unit": "MiB", "n": len(coordinators), "gate": 32},

@@ -1,6 +1,7 @@
-"""The replicated state beside etcd: three members of each on this machine and this disk, the same clients, in turns.
+"""Compares a Raft cluster of three coordinators with a three-member etcd cluster.
 
-What is written is a connector by PUT, and a key through etcd's own HTTP API, both with their default settings."""
+Both use default settings and the same machine, disk and clients. Measurements alternate between them. A write updates a
+connector in perun, or a key through the HTTP API of etcd."""
 import asyncio
 import concurrent.futures
 import contextlib
@@ -23,12 +24,12 @@ ENTRIES = 100_000
 COUNTS = {"rounds": 9, "kills": 100, "restarts": 9, "minutes": 30, "commands_s": 30}
 QUICK = {"rounds": 3, "kills": 10, "restarts": 3, "minutes": 3, "commands_s": 5}
 SLICE_S = 2
-CONNECTIONS = 128                        # of those who write together
+CONNECTIONS = 128  # Number of concurrent writers in the throughput test.
 WRITES_S, PENDING_MAX = 500, 200
 NAME = "bench"
-ETCD_EVERY = 5                           # of the leaders that are ended: each of its elections takes a second or more
+ETCD_EVERY = 5  # Measure etcd failover only in every Nth round, because its elections take at least a second.
 
-# Eight digits are base64, too, which etcd wants.
+# Lua script for wrk. The eight-digit value is also valid base64, as etcd requires.
 WRK = """
 local n, method, path, before, after = 0
 function init(args) method, path, before, after = args[1], args[2], args[3], args[4] end
@@ -45,13 +46,13 @@ class Perun:
     write = ("PUT", f"/api/v1/cluster/connectors/{NAME}?wait=0", f'{{"name":"{NAME}","connector_type":"console","params":{{}},"description":"', '"}')
 
     def __init__(self):
-        # A line for each write would be read by this process, on the same processors; etcd says none.
+        # Suppress the log line for each write, because reading it would use CPU time. etcd does not log writes either.
         self.cluster = Cluster(coordinators=3, workers=0, broker=False, is_patient=False, coordinator_flags=["--log-level", "warn"])
         self.members, self.folder = self.cluster.coordinators, self.cluster.folder
 
     def start(self):
         self.cluster.start()
-        wait_until(lambda: self.members[0].api.post("connectors", {"name": NAME, "connector_type": "console", "params": {}}).taken(), 30, "the connector")
+        wait_until(lambda: self.members[0].api.post("connectors", {"name": NAME, "connector_type": "console", "params": {}}).taken(), 30, "the connector to be created")
 
     def leader(self):
         return self.cluster.wait_leader()
@@ -102,12 +103,12 @@ class Etcd:
         self.leader()
 
     def leader(self):
-        """The one that all name."""
+        """Waits until all members agree on a leader and returns that leader."""
         def named():
             known = {s["header"]["member_id"]: (m, s.get("leader")) for m in self.members for s in [m.status()]}
             leaders = {leader for _, leader in known.values()}
             return len(leaders) == 1 and known.get(leaders.pop())
-        return wait_until(named, 30, "one leader of etcd")[0]
+        return wait_until(named, 30, "etcd to elect a leader")[0]
 
     def term(self):
         return int(self.leader().status()["raftTerm"])
@@ -124,7 +125,7 @@ class Etcd:
 
 
 def sync_us(folder, name="probe", count=200):
-    """What this disk takes to keep 4 KiB, the least that a commit can take."""
+    """Returns the times in microseconds to write and sync 4 KiB. This is the lower bound for a commit."""
     values = []
     with open(pathlib.Path(folder) / name, "wb") as file:
         for _ in range(count):
@@ -136,7 +137,7 @@ def sync_us(folder, name="probe", count=200):
 
 
 def sync_together_us(folder):
-    """The same while two others do it, too: here all three members have one disk."""
+    """Measures sync times with three concurrent writers, because all three members share one disk."""
     with concurrent.futures.ThreadPoolExecutor(3) as pool:
         return sum(pool.map(lambda n: sync_us(folder, f"probe{n}"), range(3)), [])
 
@@ -149,7 +150,8 @@ def processor_s(group):
 
 
 def write_for(group, connections, seconds):
-    """Writes at the leader, each connection one after the other; what wrk counted, and the processor time of the members."""
+    """Writes to the leader with wrk, one request at a time per connection. Returns wrk's statistics and the members'
+    CPU time per write."""
     script = pathlib.Path(group.folder) / "write.lua"
     script.write_text(WRK)
     before = processor_s(group)
@@ -160,7 +162,7 @@ def write_for(group, connections, seconds):
 
 
 def commands(folder, seconds):
-    """What the log does without the API around it: three processes, commands of 256 bytes; 1,024 always under way, and one."""
+    """Measures the Raft log without the HTTP API, using 256-byte commands with 1,024 in flight and then with one."""
     subprocess.run(["cmake", "--build", "build/release", "--target", "bench_raft"], cwd=ROOT, check=True, stdout=subprocess.DEVNULL)
     found = pathlib.Path(folder) / "commands.json"
 
@@ -173,7 +175,7 @@ def commands(folder, seconds):
 
 
 def beside(name, ours, theirs, unit, gate=None, **more):
-    """Rows of the medians of rounds in turns, and of the median of their ratios."""
+    """Returns result rows with the medians for perun and etcd, and the median of the per-round ratios."""
     ratio = quantile([a / b for a, b in zip(ours, theirs)], 0.5)
     return [{"name": name, "value": quantile(ours, 0.5), "unit": unit, "n": len(ours), "gate": gate, **more},
             {"name": f"{name}.etcd", "value": quantile(theirs, 0.5), "unit": unit, "n": len(theirs)},
@@ -188,7 +190,7 @@ def commits(groups, rounds):
             alone[group].append(write_for(group, 1, SLICE_S))
             together[group].append(write_for(group, CONNECTIONS, SLICE_S))
         print(f"  round {number + 1}: fdatasync {quantile(syncs[-1], 0.5):.0f} us, commit " + ", ".join(f"{g.name} {alone[g][-1]['p50']}" for g in groups)
-              + " us; together " + ", ".join(f"{g.name} {together[g][-1]['n'] / together[g][-1]['us'] * 1e6:.0f}" for g in groups) + "/s", flush=True)
+              + " us; concurrent " + ", ".join(f"{g.name} {together[g][-1]['n'] / together[g][-1]['us'] * 1e6:.0f}" for g in groups) + "/s", flush=True)
     perun, etcd = groups
     sync = quantile([quantile(v, 0.5) for v in syncs], 0.5)
     rows = [{"name": f"fdatasync_us.{label}", "value": quantile([us for v in syncs for us in v], q), "unit": "us", "n": sum(map(len, syncs))}
@@ -206,13 +208,14 @@ def commits(groups, rounds):
 
 
 class Writes:
-    """Begins a write every 2 ms, at the members in turn, whatever became of those before, and knows when they were acknowledged."""
+    """Open-loop load generator. Starts a write every 2 ms, round-robin across members, and records the acknowledgement
+    times."""
 
     def __init__(self, urls, request):
         self.method, self.path, self.before, self.after = request
         self.urls, self.idle = [urllib.parse.urlsplit(url) for url in urls], {}
-        self.begun = 0
-        self.acknowledged = []           # (begin, end), monotonic seconds, by end
+        self.started_count = 0
+        self.acknowledged = []  # (start, end) pairs in monotonic seconds, ordered by end.
 
     async def _write(self, url):
         began = time.monotonic()
@@ -222,7 +225,7 @@ class Writes:
         except OSError:
             return
         try:
-            body = f"{self.before}{self.begun:08d}{self.after}"
+            body = f"{self.before}{self.started_count:08d}{self.after}"
             writer.write(f"{self.method} {self.path} HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\n"
                          f"content-length: {len(body)}\r\n\r\n{body}".encode())
             head = (await reader.readuntil(b"\r\n\r\n")).lower()
@@ -235,12 +238,12 @@ class Writes:
         except (OSError, asyncio.IncompleteReadError):
             writer.close()
 
-    async def _run(self, is_over):
+    async def _run(self, is_done):
         pending, due = set(), time.monotonic()
-        while not is_over():
+        while not is_done():
             if len(pending) < PENDING_MAX:
-                pending.add(asyncio.create_task(self._write(self.urls[self.begun % len(self.urls)])))
-                self.begun += 1
+                pending.add(asyncio.create_task(self._write(self.urls[self.started_count % len(self.urls)])))
+                self.started_count += 1
             due = max(due + 1 / WRITES_S, time.monotonic() - 1)
             await asyncio.sleep(max(0.0, due - time.monotonic()))
             pending = {task for task in pending if not task.done()}
@@ -251,18 +254,18 @@ class Writes:
             writer.close()
         self.idle.clear()
 
-    def run(self, is_over):
-        """Until is_over() says so, which is asked between two writes."""
-        asyncio.run(self._run(is_over))
+    def run(self, is_done):
+        """Sends writes until is_done() returns true. The condition is checked between writes."""
+        asyncio.run(self._run(is_done))
 
 
 def gap_ms(group, how):
-    """The longest time without an acknowledged write, from the signal to the leader until the others do without it."""
+    """Signals the leader and returns the longest gap in ms between acknowledged writes during the failover."""
     leader = group.leader()
     writes = Writes([m.url for m in group.members if m is not leader], group.write)
-    moments = {}                         # of the signal, and when the process had ended
+    moments = {}  # When the signal was sent and when the process exited.
 
-    def is_over():
+    def is_done():
         now = time.monotonic()
         if "signal" not in moments:
             if len(writes.acknowledged) > 20:
@@ -272,10 +275,10 @@ def gap_ms(group, how):
             if not leader.process.is_alive():
                 moments["end"] = now
         return "end" in moments and writes.acknowledged[-1][0] > moments["end"]
-    writes.run(is_over)
+    writes.run(is_done)
     ends = [moments["signal"], *(end for _, end in writes.acknowledged if end > moments["signal"])]
     leader.start()
-    wait_until(lambda: group.is_ready(leader), 30, "the member to be back")
+    wait_until(lambda: group.is_ready(leader), 30, "the member to restart")
     return max(b - a for a, b in zip(ends, ends[1:])) * 1000
 
 
@@ -293,7 +296,7 @@ def without_leader(groups, repetitions):
 
 
 def restarts(groups, repetitions):
-    """A follower whose log has 100,000 entries: seconds from its start until it is ready."""
+    """Measures the seconds that a restarted follower needs to become ready after ENTRIES writes."""
     found = {g: [] for g in groups}
     for group in groups:
         written = 0
@@ -312,7 +315,7 @@ def restarts(groups, repetitions):
 
 
 def steady(group, minutes):
-    """500 writes a second while every processor has something else to do, too: nobody may take the leader for dead."""
+    """Sends 500 writes per second while all CPUs are busy. The load must not trigger a leader election."""
     others = [Process(f"busy{n}", ["sh", "-c", "while :; do :; done"], group.folder).start() for n in range(os.cpu_count())]
     before, until = group.term(), time.monotonic() + minutes * 60
     writes = Writes([m.url for m in group.members], group.write)
@@ -326,7 +329,7 @@ def steady(group, minutes):
 
 
 def memory(count=10_000, workers=100):
-    """A coordinator that knows 10,000 pipelines on 100 workers."""
+    """Measures the resident memory of a coordinator that manages `count` pipelines."""
     with Cluster(coordinators=1, workers=workers, broker=False) as cluster:
         deploy_groups(cluster, count, lambda g, p: "stream Hot = SensorReading.where(temperature > 50.0)\n")
         assert_all_run(cluster, count)
@@ -342,7 +345,7 @@ def run(quick, minutes=None, only=None):
              "steady": lambda: [row for group in groups for row in steady(group, minutes or counts["minutes"])],
              "memory": memory}
     if unknown := set(only or ()) - set(parts):
-        raise SystemExit(f"control has no part {', '.join(sorted(unknown))}: it has {', '.join(parts)}")
+        raise SystemExit(f"control: unknown part {', '.join(sorted(unknown))}; choose from {', '.join(parts)}")
 
     def measure(*names):
         return [row for name in names if not only or name in only for row in parts[name]()]

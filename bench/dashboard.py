@@ -1,4 +1,4 @@
-"""The dashboard in a real browser, beside a real cluster of 1,000 pipelines under load, one of whose workers dies."""
+"""Measures the dashboard in a browser while a cluster runs 1,000 pipelines under load and loses workers."""
 import statistics
 import tempfile
 import time
@@ -10,7 +10,7 @@ from tests.harness.load import Source
 from tests.harness.process import wait_until
 from tests.process.conftest import filter_program
 
-QUICK = 1000, 3, 1                           # pipelines, loads of the page, workers killed
+QUICK = 1000, 3, 1  # Numbers of pipelines, page loads and killed workers.
 SCREENS = ["pipelines", "events", "connectors", "cluster", "g/g", "p/g/p0", "deploy", ""]
 PAINTED = "performance.getEntriesByName('painted')[0]?.startTime"
 SEEN = """new Promise(done => new MutationObserver(() => document.querySelector('.verdict').textContent.includes('%s was lost')
@@ -18,7 +18,7 @@ SEEN = """new Promise(done => new MutationObserver(() => document.querySelector(
 
 
 class Profiled(Page):
-    """Keeps what the browser's own profiler says."""
+    """A browser page that collects profiler events."""
     events, is_complete = [], False
 
     def _note(self, message):
@@ -27,7 +27,8 @@ class Profiled(Page):
             self.events += message["params"]["value"]
 
     def longest_task_ms(self, work):
-        """Of the thread that draws the page, in processor time: what else the machine does is not in it."""
+        """Runs work() and returns the CPU time of the longest task on the rendering thread. Using CPU time excludes
+        other load on the machine."""
         self.events, self.is_complete = [], False
         self("Tracing.start", categories="disabled-by-default-devtools.timeline,devtools.timeline")
         work()
@@ -49,7 +50,7 @@ def wait_running(cluster):
 
 
 def stay(page, frames=3):
-    """Until the counters have been drawn so often."""
+    """Waits until the page has been updated `frames` times."""
     page.run(f"import('./store.js').then(store => new Promise(done => {{ let n = {frames}; const stop = store.watch(() => --n || done(stop())); }}))")
 
 
@@ -81,7 +82,7 @@ def run(quick):
         painted, shown_ms = [], []
         for n in range(loads):
             page.open(f"{cluster.coordinators[0].url}/ui/?{n}")
-            painted.append(wait_until(lambda n=n: page.run(f"location.search === '?{n}' && {PAINTED}"), 120, "the first picture", every=0.2))
+            painted.append(wait_until(lambda n=n: page.run(f"location.search === '?{n}' && {PAINTED}"), 120, "the first paint", every=0.2))
         steady = page.longest_task_ms(lambda: stay(page, 8))
         losses = [page.longest_task_ms(lambda worker=worker: lose(page, cluster, worker, shown_ms)) for worker in cluster.workers[:kills]]
         screens = page.longest_task_ms(lambda: visit(page))

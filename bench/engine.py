@@ -1,4 +1,4 @@
-"""The engine by itself: ns per event of filters over events in memory, beside cJSON and simdjson On-Demand on the same bytes."""
+"""Measures the engine's time per event for filters on in-memory events, compared with cJSON and simdjson On-Demand."""
 import json
 import pathlib
 import random
@@ -48,7 +48,7 @@ TEN = HEAD + "".join(f'stream S{i} = SensorReading.from(Mq, topic: "in/#").where
     "temperature > 50.0", "temperature > 95.0", "humidity < 25.0", "pressure > 1040.0", "battery < 10", "temperature < 5.0 and active", "humidity > 88.0",
     "pressure < 955.0", "battery == 50", "temperature > 90.0 and humidity > 80.0")))
 
-# name -> events, program, gate in ns, question for the peers
+# Maps each name to (event generator, program, limit in ns, equivalent filter for cJSON and simdjson).
 WORKLOADS = {
     "F": (flat, source("temperature > 50.0"), 100, ("temperature", "above", "50")),
     "F-emit": (flat, source("temperature > 50.0", ".emit(sensor: sensor_id, temperature: temperature, pressure: pressure)"), 250, None),
@@ -70,7 +70,7 @@ def build():
 
 
 def write(name, count):
-    """Files of the workload: its events, the same on every machine, and its program."""
+    """Writes the workload's program and deterministic events to files. Returns the events path and the program path."""
     make, program, _, _ = WORKLOADS[name]
     rng = random.Random(name)
     events, text = OUT / f"{name}.ndjson", OUT / f"{name}.vpl"
@@ -82,7 +82,7 @@ def write(name, count):
 
 
 def measure(program, events, count, rounds, *more):
-    """Of ours; with `peers` also of simdjson and cJSON."""
+    """Runs bench_engine and returns its results. The `peers` argument adds results for simdjson and cJSON."""
     done = subprocess.run([str(ROOT / "build/release/bench_engine"), str(program), str(events), str(count), str(rounds), *map(str, more)],
                           capture_output=True, text=True, check=True)
     ours, *peers = map(json.loads, done.stdout.splitlines())
@@ -90,7 +90,7 @@ def measure(program, events, count, rounds, *more):
 
 
 def instructions(program, events):
-    """Instructions of one event: the difference of two counts leaves the start out."""
+    """Returns the instruction count per event. Subtracting a shorter run cancels out the startup cost."""
     totals = []
     for count in (2000, 6000):
         done = subprocess.run(["valgrind", "--tool=callgrind", "--callgrind-out-file=/dev/null", str(ROOT / "build/release/bench_engine"), str(program),
@@ -118,7 +118,8 @@ def workload(name, count, rounds):
 
 
 def simulate(count, repetitions):
-    """perun simulate from file to file, by one thread: the rate of the whole process, and what it cost the processor, which other load does not change."""
+    """Measures the file-to-file throughput of `perun simulate` and its CPU time, which is less sensitive to other
+    load."""
     walls, costs = [], []
     for _ in range(repetitions):
         began, used = time.monotonic(), resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -133,7 +134,7 @@ def simulate(count, repetitions):
 
 
 def predicates(rounds):
-    """Many streams on one input: what 10,000 conditions cost beside 100."""
+    """Compares the time per event with 10,000 and with 100 filter streams on the same input."""
     rows = []
     for kind, events, condition in (("number", "F", "temperature > 1.5"), ("text", "F-string", 'sensor_id == "x"')):
         program = OUT / f"predicates_{kind}.vpl"

@@ -1,9 +1,14 @@
-/* ns per event of the engine: a program over the lines of a file that are in memory already, in slices, each at its best of
- * some rounds, so that all events count and other load does not; and the median of the rounds as they were.
+/* Measures the engine's time per event by running a program on events that are preloaded into memory.
  *
- * `N number|text` behind them makes N streams of one, because a program's text may not hold that many: the engine may.
- * `peers LIBRARY PATH above|equal OPERAND` compares with engine_peers.cpp on the same bytes: in turns, slice by slice, each short enough
- * to be mostly undisturbed and in the cache for both; the ratio is the median of those of the slices. */
+ * The events are timed in slices over several rounds. The `best` result adds up the fastest time of each slice, which
+ * covers all events but filters out other load. The `p50` result is the median round.
+ *
+ * The optional arguments `STREAMS number|text` clone the program's only stream. This allows more streams than a source
+ * file may declare.
+ *
+ * The optional arguments `peers LIBRARY PATH above|equal OPERAND` compare the engine with the parsers in
+ * engine_peers.cpp. The engine and a parser alternate on each slice, which is small enough to stay in the CPU cache and
+ * is rarely interrupted. The reported ratio is the median over all slices. */
 #include <dlfcn.h>
 #include <inttypes.h>
 #include <math.h>
@@ -16,9 +21,9 @@
 #include "common/vpl/program.h"
 #include "worker/engine/pipeline.h"
 
-#define BATCH_EVENTS 64u                                    /* what one read of a busy connection brings */
+#define BATCH_EVENTS 64u /* Typical number of events per read on a busy connection. */
 #define SLICE_EVENTS 1000u
-#define PADDING_BYTES 64u                                   /* that simdjson may read behind the last line */
+#define PADDING_BYTES 64u /* simdjson may read this far past the last line. */
 
 struct bench {
     struct text *lines;
@@ -55,8 +60,8 @@ static void read_lines(struct bench *b, struct text all, uint32_t count_max)
     while (b->lines_count < count_max && text_cut(all, '\n', &line, &all)) b->lines[b->lines_count++] = line;
 }
 
-/* N copies of the only stream. Those of the first hundred constants lie where the events' values are, the others beyond them, so
- * that the matches stay as many however many predicates there are. */
+/* Replaces the only stream with `count` copies that compare against different constants. Only the first ten constants
+ * can match an event, so the number of matches does not grow with `count`. */
 static void multiply(struct program *program, uint32_t count, bool is_text)
 {
     struct program_stream *streams = mem_zalloc_array(count, sizeof *streams);
@@ -112,7 +117,7 @@ static void run_lines(struct bench *b, uint32_t first, uint32_t end)
     pipeline_batch_end(b->pipeline);
 }
 
-/* Returns ns per event of the round; bests[slice] is the least that it ever took. */
+/* Runs all events once and returns the ns per event. Records the fastest time of each slice in `bests`. */
 static double run_round(struct bench *b, double *bests)
 {
     uint64_t began = clock_monotonic_ns(), slice_began = began;
@@ -140,7 +145,7 @@ static int compare_doubles(const void *a, const void *b)
     return (x > y) - (x < y);
 }
 
-/* ---- peers ---- */
+/* ---- Comparison with other JSON parsers ---- */
 struct peers {
     void *self;
     size_t (*run)(void *peers, int is_cjson, const struct text *lines, size_t count);
@@ -175,6 +180,7 @@ static double run_slice(struct bench *b, uint32_t first)
     return (double)(clock_monotonic_ns() - began) / SLICE_EVENTS;
 }
 
+/* Loads a slice into the CPU cache. Returns a checksum so that the reads are not optimized away. */
 static unsigned touch(const struct bench *b, uint32_t first)
 {
     unsigned sum = 0;
@@ -204,7 +210,8 @@ static void compare_with_peer(struct bench *b, const struct peers *peers, const 
            name, ns[0], ns[slices / 2], ratios[slices / 2], ratios[slices / 10], ratios[slices * 9 / 10], slices, matches);
 }
 
-/* Of this program alone. What getrusage(2) says survives exec: it is never less than what the caller had. */
+/* Returns the peak resident memory in KiB. getrusage(2) is unsuitable because its peak includes the memory used before
+ * exec. */
 static double peak_kib(void)
 {
     const char *name = "VmHWM:";

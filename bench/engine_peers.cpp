@@ -1,5 +1,7 @@
-// What others need for the work of the filter on the same bytes: find one field, compare it, count the bytes of a match.
-// cJSON builds its tree; simdjson On-Demand reads the field and, as it is meant to be used, nothing behind it.
+// Implements the benchmark filter with cJSON and simdjson for comparison with the engine.
+//
+// Each implementation finds one field, compares it and counts the matching bytes. cJSON parses the whole event.
+// simdjson On-Demand stops reading after the field.
 #include <cstdlib>
 #include <cstring>
 #include <string>
@@ -10,7 +12,7 @@
 #include <simdjson.h>
 
 namespace {
-struct Line {             // struct text of C
+struct Line { // Must have the same layout as struct text.
     const char *data;
     size_t length;
 };
@@ -20,71 +22,71 @@ struct Lines {
     const Line *begin() const { return first; }
     const Line *end() const { return first + count; }
 };
-struct Sum {
+struct Totals {
     size_t matches = 0, bytes = 0;
 };
-struct Question {
+struct Filter {
     std::vector<std::string> path;
     double above = 0;
-    std::string equal;      // compared instead of `above` unless empty
+    std::string equal; // If not empty, the field must equal this string and `above` is ignored.
 };
 
-Sum run_cjson(const Lines &lines, const Question &q)
+Totals run_cjson(const Lines &lines, const Filter &filter)
 {
-    Sum sum;
+    Totals totals;
     for (const Line &line : lines) {
         cJSON *tree = cJSON_ParseWithLength(line.data, line.length);
         const cJSON *at = tree;
-        for (const std::string &name : q.path) at = cJSON_GetObjectItemCaseSensitive(at, name.c_str());
-        bool is_match = q.equal.empty() ? cJSON_IsNumber(at) && at->valuedouble > q.above : cJSON_IsString(at) && q.equal == at->valuestring;
-        if (is_match) sum.matches++, sum.bytes += line.length;
+        for (const std::string &name : filter.path) at = cJSON_GetObjectItemCaseSensitive(at, name.c_str());
+        bool is_match = filter.equal.empty() ? cJSON_IsNumber(at) && at->valuedouble > filter.above : cJSON_IsString(at) && filter.equal == at->valuestring;
+        if (is_match) totals.matches++, totals.bytes += line.length;
         cJSON_Delete(tree);
     }
-    return sum;
+    return totals;
 }
 
-bool matches(simdjson::ondemand::value value, const Question &q)
+bool matches(simdjson::ondemand::value value, const Filter &filter)
 {
-    if (q.equal.empty()) {
+    if (filter.equal.empty()) {
         double number;
-        return value.get_double().get(number) == simdjson::SUCCESS && number > q.above;
+        return value.get_double().get(number) == simdjson::SUCCESS && number > filter.above;
     }
     std::string_view text;
-    return value.get_string().get(text) == simdjson::SUCCESS && text == q.equal;
+    return value.get_string().get(text) == simdjson::SUCCESS && text == filter.equal;
 }
 
-// Every line lies in one buffer with padding behind it, so simdjson reads in place as it likes to.
-Sum run_simdjson(simdjson::ondemand::parser &parser, const Lines &lines, const Question &q)
+// All lines are in one padded buffer, so simdjson can parse them without copying.
+Totals run_simdjson(simdjson::ondemand::parser &parser, const Lines &lines, const Filter &filter)
 {
-    Sum sum;
+    Totals totals;
     for (const Line &line : lines) {
         simdjson::padded_string_view view(line.data, line.length, line.length + simdjson::SIMDJSON_PADDING);
         simdjson::ondemand::document document;
         simdjson::ondemand::value value;
         if (parser.iterate(view).get(document) != simdjson::SUCCESS) continue;
-        if (document.find_field_unordered(q.path[0]).get(value) != simdjson::SUCCESS) continue;
+        if (document.find_field_unordered(filter.path[0]).get(value) != simdjson::SUCCESS) continue;
         bool is_found = true;
-        for (size_t i = 1; i < q.path.size() && is_found; i++) is_found = value.find_field_unordered(q.path[i]).get(value) == simdjson::SUCCESS;
-        if (is_found && matches(value, q)) sum.matches++, sum.bytes += line.length;
+        for (size_t i = 1; i < filter.path.size() && is_found; i++) is_found = value.find_field_unordered(filter.path[i]).get(value) == simdjson::SUCCESS;
+        if (is_found && matches(value, filter)) totals.matches++, totals.bytes += line.length;
     }
-    return sum;
+    return totals;
 }
 
 struct Peers {
-    Question question;
+    Filter filter;
     simdjson::ondemand::parser parser;
 };
 }
 
-// What engine_bench.c calls; lines lie in memory with SIMDJSON_PADDING bytes behind the last one.
+// Entry points for engine_bench.c. The last line must be followed by SIMDJSON_PADDING readable bytes.
 extern "C" {
-void *peers_open(const char *path, const char *how, const char *operand)
+void *peers_open(const char *path, const char *comparison, const char *operand)
 {
     auto *peers = new Peers;
     std::string names(path);
-    for (char *name = std::strtok(names.data(), "."); name != nullptr; name = std::strtok(nullptr, ".")) peers->question.path.push_back(name);
-    if (std::strcmp(how, "equal") == 0) peers->question.equal = operand;
-    else peers->question.above = std::atof(operand);
+    for (char *name = std::strtok(names.data(), "."); name != nullptr; name = std::strtok(nullptr, ".")) peers->filter.path.push_back(name);
+    if (std::strcmp(comparison, "equal") == 0) peers->filter.equal = operand;
+    else peers->filter.above = std::atof(operand);
     return peers;
 }
 
@@ -92,6 +94,6 @@ size_t peers_run(void *peers, int is_cjson, const Line *lines, size_t count)
 {
     auto *p = static_cast<Peers *>(peers);
     Lines all{ lines, count };
-    return is_cjson ? run_cjson(all, p->question).matches : run_simdjson(p->parser, all, p->question).matches;
+    return is_cjson ? run_cjson(all, p->filter).matches : run_simdjson(p->parser, all, p->filter).matches;
 }
 }

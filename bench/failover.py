@@ -1,17 +1,18 @@
-"""Failover and hand-over under 2,000 events a second: worker killed, frozen, drained; every event of every run is counted.
+"""Measures failover and migration at 2,000 events per second while workers are killed, frozen or drained.
 
-The drills do the work; this table holds their figures. tests/drills/run shows the same with all gates and a histogram."""
+This module runs the drills, which account for every event, and converts their results to benchmark rows. Use
+tests/drills/run to see all limits and a histogram."""
 import importlib
 
 from tests.drills import report
 from tests.drills.drill import Drill, quantile
 from tests.drills.runner import RUNNERS
 
-SCENARIOS = (("campaign", "w_kill", 300, 20), ("w04_hung_worker", "w_frozen", 300, 4), ("w03_orderly_drain", "w_drain", 100, 10))
+SCENARIOS = (("campaign", "w_kill", 300, 20), ("w04_hung_worker", "w_frozen", 300, 4), ("w03_graceful_shutdown", "w_drain", 100, 10))
 SAMPLES = {"elsewhere_ms": "elsewhere_ms", "drain_gap_ms": "gap_ms", "sigterm_gap_ms": "sigterm_gap_ms"}
 GATES = {"w_kill.elsewhere_ms.p50": 15, "w_kill.elsewhere_ms.p99": 100, "w_frozen.elsewhere_ms.p99": 1200, "w_drain.gap_ms.p99": 100,
          "w_drain.sigterm_gap_ms.p99": 100}
-COUNTS = ("lost", "doubled per kill, mean", "doubled per pipeline and fault, mean", "doubled, worst pipeline of a fault")
+COUNTS = ("lost", "duplicates per kill, mean", "duplicates per pipeline and fault, mean", "duplicates per pipeline and fault, max")
 
 
 def rows_of(drill, prefix):

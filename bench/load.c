@@ -1,10 +1,14 @@
-/* The load of drills and benchmarks: numbered QoS 1 events in at a steady rate, and a ledger of every event sent, acknowledged and
- * received with its monotonic time. One thread and no library behind the two connections, so that what is measured is not the meter.
+/* Load generator for drills and benchmarks. Publishes numbered events at a steady rate and writes a ledger with the
+ * time at which each event was sent, acknowledged and received. It uses one thread and no MQTT library to minimize its
+ * effect on the measurement.
  *
- * usage: bench_load --port P --ledger FILE [--host A] [--topics N] [--rate R] [--in PREFIX] [--out PREFIX] [--window W] [--qos Q]
- *        [--ahead N] (at most N events sent and not yet received; for pipelines that pass everything on) [--payload BYTES]
- * standard input:  `rate N`, `stop` (publish no more, wait for all acknowledgements), `quit`
- * standard output: `ready`, `down source|sink`, `up source|sink`, `stopped published=N` */
+ * usage: bench_load --port P --ledger FILE [--host A] [--topics N] [--rate R] [--in PREFIX] [--out PREFIX]
+ *                   [--window W] [--qos Q] [--ahead N] [--payload BYTES]
+ *
+ * --ahead limits the number of events sent but not yet received. Use it only with pipelines that forward every event.
+ *
+ * Commands on standard input: `rate N`, `stop` (stop publishing and wait for all acknowledgements), `quit`
+ * Status on standard output: `ready`, `down source|sink`, `up source|sink`, `stopped published=N` */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -35,17 +39,17 @@
 
 enum record_kind { RECORD_RECEIVED, RECORD_SENT, RECORD_ACKED, RECORD_SENT_AGAIN };
 
-struct record {                          /* as in the file, host byte order */
-    uint64_t ns;                         /* CLOCK_MONOTONIC */
+struct record { /* File format of a ledger record, in host byte order. */
+    uint64_t ns; /* CLOCK_MONOTONIC timestamp. */
     uint32_t seq;
     uint16_t topic;
     uint8_t kind;
-    uint8_t flags;                       /* received: 1 = marked as a repetition by the broker */
+    uint8_t flags; /* 1 if a received message had the DUP flag. */
 };
 struct link {
     const char *name;
-    int fd;                              /* -1: down */
-    bool is_up;                          /* CONNACK, and of the sink SUBACK, came */
+    int fd; /* -1 while disconnected. */
+    bool is_up; /* Set on CONNACK for the source, and on SUBACK for the sink. */
     uint64_t retry_ns;
     struct bytes_buffer in, out;
 };
@@ -53,12 +57,12 @@ struct load {
     const char *host, *ledger_path, *in, *out;
     uint32_t port, topics, rate, window, qos, ahead, payload_bytes;
     struct link source, sink;
-    uint32_t *unacked;                   /* by packet id: seq + 1, 0 = free */
+    uint32_t *unacked; /* Maps a packet id to its sequence number plus 1, or to 0 if the id is free. */
     uint32_t under_way, next_id;
-    uint32_t seq;                        /* of the next event */
+    uint32_t seq; /* Sequence number of the next event. */
     uint32_t received;
     uint64_t began_ns;
-    uint64_t due_base;                   /* events sent before began_ns */
+    uint64_t due_base; /* Number of events sent before start_ns. */
     bool is_stopping, has_said_stopped, has_said_ready, is_over;
     struct bytes_buffer records, commands;
     int ledger;
@@ -82,11 +86,11 @@ static void note(struct load *l, enum record_kind kind, uint32_t seq, uint32_t t
 static void write_records(struct load *l)
 {
     if (l->records.length == 0) return;
-    if (write(l->ledger, l->records.data, l->records.length) != (ssize_t)l->records.length) die("the ledger cannot be written");
+    if (write(l->ledger, l->records.data, l->records.length) != (ssize_t)l->records.length) die("cannot write the ledger");
     l->records.length = 0;
 }
 
-/* ---- connections ---- */
+/* ---- Connections ---- */
 static void link_drop(struct link *link)
 {
     if (link->fd >= 0) (void)close(link->fd);
@@ -100,7 +104,7 @@ static void link_connect(struct load *l, struct link *link)
 {
     struct sockaddr_in address = { .sin_family = AF_INET, .sin_port = htons((uint16_t)l->port) };
     if (clock_monotonic_ns() < link->retry_ns) return;
-    if (inet_pton(AF_INET, l->host, &address.sin_addr) != 1) die("--host wants a numeric address");
+    if (inet_pton(AF_INET, l->host, &address.sin_addr) != 1) die("--host must be a numeric IPv4 address");
     link->fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     int one = 1;
     if (link->fd < 0) die("socket");
@@ -114,7 +118,8 @@ static void link_connect(struct load *l, struct link *link)
     (void)snprintf(id, sizeof id, "drill-%s", link->name);
     mqtt_connect_write(&link->out, &(struct mqtt_connect){ .client_id = id, .keepalive_s = 60 });
 }
-/* A broken connection is ended by the reading side: the last words of a broker that was killed may lie unread, and are not lost. */
+/* Sends buffered data. A send error does not close the connection, because packets from a killed broker may still be
+ * waiting to be read. */
 static void link_flush(struct link *link)
 {
     while (link->fd >= 0 && link->out.length > 0) {
@@ -124,12 +129,12 @@ static void link_flush(struct link *link)
     }
 }
 
-/* ---- publishing ---- */
+/* ---- Publishing ---- */
 static uint32_t is_hot(const struct load *l, uint32_t seq)
 {
-    return (seq / l->topics + seq % l->topics) % 2 == 0;      /* neighbouring topics alternate */
+    return (seq / l->topics + seq % l->topics) % 2 == 0; /* Adjacent topics alternate between hot and cold readings. */
 }
-/* Blanks behind the object's brace: still JSON, and as long as was asked for. */
+/* Pads the JSON payload with trailing spaces to `min_bytes` and returns its new length. */
 static int pad(char *payload, int bytes, int wanted)
 {
     if (wanted <= bytes) return bytes;
@@ -174,7 +179,8 @@ static void publish_due(struct load *l)
         publish_seq(l, l->seq++, id, false);
     }
 }
-/* Until the next event is due, so that they come evenly; 1 ms if it is held back, or none is sent. */
+/* Returns the time until the next event is due, so that events are evenly spaced. Returns 1 ms if publishing is blocked
+ * or paused. */
 static struct timespec wait_time(const struct load *l)
 {
     uint64_t wait_ns = 1000000;
@@ -190,7 +196,7 @@ static int compare_seq(const void *a, const void *b)
     const uint32_t *left = a, *right = b;
     return left[0] < right[0] ? -1 : left[0] > right[0];
 }
-/* What the broker has not acknowledged goes out again, in its order, marked as a repetition. */
+/* Resends all unacknowledged events in their original order, with the DUP flag set. */
 static void publish_again(struct load *l)
 {
     uint32_t (*waiting)[2] = mem_zalloc_array(l->window + 1, sizeof *waiting), count = 0;
@@ -204,7 +210,7 @@ static void publish_again(struct load *l)
     free(waiting);
 }
 
-/* ---- packets ---- */
+/* ---- Incoming packets ---- */
 static void on_up(struct load *l, struct link *link)
 {
     link->is_up = true;
@@ -291,7 +297,7 @@ static void link_read(struct load *l, struct link *link)
     bytes_buffer_consume(&link->in, used);
 }
 
-/* ---- commands ---- */
+/* ---- Commands from standard input ---- */
 static void on_command(struct load *l, const char *line)
 {
     if (strncmp(line, "rate ", 5) == 0) {
@@ -327,7 +333,7 @@ static void say_stopped(struct load *l)
     (void)fflush(stdout);
 }
 
-/* ---- the loop ---- */
+/* ---- Main loop ---- */
 static void run(struct load *l)
 {
     struct link *links[] = { &l->source, &l->sink };
@@ -375,7 +381,7 @@ static void read_options(struct load *l, int argc, char **argv)
         else die(name);
     }
     if (l->port == 0 || l->ledger_path == NULL || l->topics == 0 || l->window == 0 || l->window > WINDOW_MAX || l->qos > 1 ||
-        l->payload_bytes > PAYLOAD_BYTES_MAX) die("see the usage");
+        l->payload_bytes > PAYLOAD_BYTES_MAX) die("missing or invalid option (see the usage in bench/load.c)");
 }
 int main(int argc, char **argv)
 {

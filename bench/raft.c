@@ -1,10 +1,12 @@
-/* The replicated log alone, a group of three: real processes, real disks, real loopback TCP.
+/* Benchmarks the Raft log by itself, using three processes with on-disk storage and loopback TCP.
  *
- *   bench_raft [--rounds 60] [--heartbeat 30] [--election 300] [--port 21900] [--hang] [--rate 200] [--pipelined 1024] [--json FILE]
+ *   bench_raft [--rounds 60] [--heartbeat 30] [--election 300] [--port 21900] [--hang] [--rate 200]
+ *              [--pipelined 1024] [--json FILE]
  *
- * How long it is without a leader: each round waits for a settled group, sends SIGKILL (--hang: SIGSTOP) to the leader and takes the time
- * until another process announces itself, which it does only when its barrier is committed; then the dead one is started again.
- * --pipelined: how many commands of 256 bytes are applied in a second, when so many are always under way. Nobody dies then. */
+ * The default mode measures failover. Each round waits for a stable leader and sends it SIGKILL, or SIGSTOP with
+ * --hang. The measurement ends when a new leader has committed its barrier entry. The old leader is then restarted.
+ *
+ * --pipelined N measures throughput instead, by keeping N commands of 256 bytes in flight. No process is killed. */
 #include <ftw.h>
 #include <getopt.h>
 #include <poll.h>
@@ -31,13 +33,15 @@ struct settings {
     const char *json;
 };
 
-struct report {                          /* from a node to the bench, on every change of role or leader; with --pipelined also every 10 ms */
+/* Status that a node sends to the parent process when its role or leader changes. With --pipelined, it is also sent
+ * every 10 ms. */
+struct report {
     uint32_t id;
     uint32_t leader_id;
     enum replog_role role;
     uint64_t term;
     uint64_t at_ns;
-    uint64_t applied;                    /* commands */
+    uint64_t applied; /* Number of applied commands. */
 };
 
 struct node {
@@ -52,11 +56,11 @@ struct bench {
     struct rng rng;
     char root[64];
     int pipe[2];
-    double values[ROUNDS_MAX];           /* ms, or commands a second */
-    unsigned unprovoked;                 /* changes of leader that nobody caused */
+    double values[ROUNDS_MAX]; /* Result of each round, in ms or commands per second. */
+    unsigned unprovoked; /* Leader changes that the benchmark did not cause. */
 };
 
-/* ---- a node: the child process ---- */
+/* ---- Raft node (child process) ---- */
 
 static struct {
     const struct settings *settings;
@@ -127,7 +131,7 @@ static void on_load(uv_timer_t *timer)
     if (self.settings->pipelined > 0) on_change(timer);
 }
 
-/* What was done in a turn of the loop is begun anew at once. */
+/* After each loop iteration, proposes new commands to replace the completed ones. */
 static void on_turn(uv_check_t *check)
 {
     (void)check;
@@ -166,7 +170,7 @@ static void node_run(const struct bench *bench, uint32_t id)
     _exit(0);
 }
 
-/* ---- the bench: the parent process ---- */
+/* ---- Benchmark driver (parent process) ---- */
 
 static void node_start(struct bench *bench, uint32_t id)
 {
@@ -188,7 +192,8 @@ static bool read_report(struct bench *bench, int timeout_ms, struct report *out)
     return true;
 }
 
-/* The id that all nodes that are up name as leader, and that is announced; 0: not settled. */
+/* Returns the leader's id if all running nodes agree on it and the leader has reported its role. Otherwise returns
+ * 0. */
 static uint32_t settled_leader(const struct bench *bench)
 {
     uint32_t leader = 0;
@@ -208,13 +213,14 @@ static uint32_t wait_settled(struct bench *bench)
     while (settled_leader(bench) == 0 && clock_monotonic_ms() < deadline_ms) (void)read_report(bench, 50, &report);
     uint32_t leader = settled_leader(bench);
     if (leader == 0) {
-        fprintf(stderr, "the group does not settle\n");
+        fprintf(stderr, "timed out waiting for a stable leader\n");
         exit(1);
     }
     return leader;
 }
 
-/* A random pause, so that kills hit every phase of heartbeats and ticks. */
+/* Waits for a random time, so that kills occur at all points of the heartbeat and tick cycles. Returns the leader's
+ * id. */
 static uint32_t pause_settled(struct bench *bench)
 {
     uint32_t leader = wait_settled(bench);
@@ -234,7 +240,7 @@ static double wait_new_leader(struct bench *bench, uint64_t since_ns)
         if (read_report(bench, 50, &report) && report.role == REPLOG_LEADER && report.at_ns > since_ns)
             return (double)(report.at_ns - since_ns) / 1e6;
     }
-    fprintf(stderr, "no new leader\n");
+    fprintf(stderr, "timed out waiting for a new leader\n");
     exit(1);
 }
 
@@ -253,14 +259,14 @@ static double run_round(struct bench *bench)
     return ms;
 }
 
-/* Commands that the leader applies in a second. */
+/* Measures how many commands the leader applies in one second. */
 static double count_round(struct bench *bench)
 {
     const struct report *last = &bench->nodes[wait_settled(bench) - 1].last;
     struct report first = *last, any;
     while (last->at_ns < first.at_ns + 1000000000u) {
         if (!read_report(bench, WAIT_MS_MAX, &any) || last->role != REPLOG_LEADER || last->term != first.term) {
-            fprintf(stderr, "the leader changed\n");
+            fprintf(stderr, "the leader changed during the measurement\n");
             exit(1);
         }
     }
@@ -281,9 +287,9 @@ static void print_results(struct bench *bench)
     double p50 = bench->values[n / 2], p99 = bench->values[(n * 99 + 99) / 100 - 1], max = bench->values[n - 1];
     const char *name = s->pipelined > 0 ? "commands_s" : "leader_failover_ms";
     const char *what = s->is_hang ? "leader SIGSTOP -> new leader announced, ms" : "leader SIGKILL -> new leader announced, ms";
-    if (s->pipelined > 0) what = "commands applied in a second";
-    printf("%s; 3 processes, heartbeat %u ms, election %u ms, %u writes/s, %u under way\n", what, s->heartbeat_ms, s->election_ms, s->rate, s->pipelined);
-    printf("  n %u   min %.1f   p50 %.1f   p99 %.1f   max %.1f   unprovoked leader changes %u\n", n, bench->values[0], p50, p99, max, bench->unprovoked);
+    if (s->pipelined > 0) what = "commands applied per second";
+    printf("%s; 3 processes, heartbeat %u ms, election %u ms, %u writes/s, %u in flight\n", what, s->heartbeat_ms, s->election_ms, s->rate, s->pipelined);
+    printf("  n %u   min %.1f   p50 %.1f   p99 %.1f   max %.1f   spurious leader changes %u\n", n, bench->values[0], p50, p99, max, bench->unprovoked);
     FILE *json = s->json == NULL ? NULL : fopen(s->json, "w");
     if (json == NULL) return;
     fprintf(json, "{\"name\":\"%s\",\"n\":%u,\"p50\":%.2f,\"p99\":%.2f,\"max\":%.2f}\n", name, n, p50, p99, max);
@@ -294,7 +300,7 @@ static unsigned number(const char *text, unsigned max)
 {
     uint64_t value;
     if (text_parse_u64(text_of(text), max, &value) == 0) return (unsigned)value;
-    fprintf(stderr, "not a number up to %u: %s\n", max, text);
+    fprintf(stderr, "expected a number from 0 to %u: %s\n", max, text);
     exit(2);
 }
 

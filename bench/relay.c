@@ -1,11 +1,14 @@
-/* What the relay benchmark compares perun with, on the same codec: `relay` takes messages of one topic and publishes them on another,
- * doing nothing else (the limit of one connection at this broker); `stub` is a broker for one client that only counts, so that the
- * client under test is the bottleneck.
+/* Helper programs for the relay benchmark. Both use perun's MQTT codec.
  *
- * usage: bench_relay relay PORT QOS IN OUT        until the broker or standard input ends
- *        bench_relay stub QOS COUNT [each]        prints `port=N`, then, when COUNT messages are sent and acknowledged,
- *                                                 `in=N out=N seconds=S`; QoS 1 and 2: window from the client's receive maximum.
- *                                                 each: a write for each packet, and the window refilled at each acknowledgement */
+ * bench_relay relay PORT QOS IN OUT
+ *   Republishes messages from topic IN to topic OUT until the broker disconnects. This shows the maximum throughput of
+ *   one broker connection.
+ *
+ * bench_relay stub QOS COUNT [each]
+ *   Runs a minimal broker for one client, so that the client is the bottleneck. It prints `port=N`, sends COUNT
+ *   messages and prints `in=N out=N seconds=S` once they are acknowledged. At QoS 1 and 2, the send window is the
+ *   client's Receive Maximum. With `each`, every packet is written separately and every acknowledgement refills the
+ *   window. */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <netinet/in.h>
@@ -27,8 +30,9 @@
 #include "worker/mqtt/codec.h"
 
 #define READ_BYTES (256u << 10)
-#define BATCH 256u                       /* messages the stub encodes in front of one write */
-#define STUB_WINDOW 20u                  /* of a client that names none: the default inflight of a pipeline */
+#define BATCH 256u /* Maximum number of messages that the stub encodes per write. */
+/* Send window if the client sets no Receive Maximum. Matches a pipeline's default `inflight`. */
+#define STUB_WINDOW 20u
 #define PAYLOAD_BYTES 150
 
 struct peer {
@@ -38,10 +42,10 @@ struct peer {
     struct bytes_buffer in, out;
     const char *topic_in, *topic_out;
     uint64_t sent, acked, received, count;
-    uint32_t window;                     /* QoS 1: so many may be under way to the client */
+    uint32_t window; /* Maximum number of unacknowledged messages sent to the client. */
     uint64_t began_ns;
     uint16_t next_id;
-    bool is_each;                        /* nothing is written together */
+    bool is_each; /* Write each packet separately. */
 };
 typedef void (*packet_fn)(struct peer *peer, const struct mqtt_frame *frame, struct bytes body);
 
@@ -65,7 +69,7 @@ static void peer_flush(struct peer *p)
     }
     bytes_buffer_consume(&p->out, done);
 }
-/* Reads once and handles every whole packet; false when the peer is gone. */
+/* Reads once and handles all complete packets. Returns false if the peer disconnected. */
 static bool peer_read(struct peer *p, packet_fn on_packet)
 {
     ssize_t got = recv(p->fd, bytes_buffer_reserve(&p->in, READ_BYTES), READ_BYTES, MSG_DONTWAIT);
@@ -84,7 +88,7 @@ static bool peer_read(struct peer *p, packet_fn on_packet)
     return true;
 }
 
-/* ---- the relay ---- */
+/* ---- Relay ---- */
 static void relay_on_publish(struct peer *p, const struct mqtt_publish *publish)
 {
     struct mqtt_publish out = { .topic = text_of(p->topic_out), .payload = publish->payload, .qos = publish->qos };
@@ -124,7 +128,7 @@ static int relay(char **argv)
     return 0;
 }
 
-/* ---- the stub broker ---- */
+/* ---- Stub broker ---- */
 static void stub_send(struct peer *p)
 {
     static char payload[PAYLOAD_BYTES];
@@ -140,7 +144,8 @@ static void stub_send(struct peer *p)
         if (p->is_each) peer_flush(p);
     }
 }
-/* The receive maximum of a version 5 CONNECT of our client, whose only properties are the session's expiry and this. */
+/* Returns the Receive Maximum of an MQTT 5 CONNECT. Assumes perun's client, whose only other property is the session
+ * expiry. */
 static uint32_t stub_window(struct bytes body)
 {
     size_t at = 11 + (body.length > 11 && body.data[11] == 0x11 ? 5u : 0u);
@@ -161,7 +166,7 @@ static void stub_on_subscribe(struct peer *p, struct bytes body)
     bytes_buffer_append(&p->out, suback, p->is_v5 ? 6u : 5u);
     p->began_ns = clock_monotonic_ns();
 }
-/* PUBACK; PUBREC and PUBCOMP at QoS 2. */
+/* Called when a delivery completes, on PUBACK at QoS 1 or PUBCOMP at QoS 2. */
 static void stub_on_acked(struct peer *p)
 {
     p->acked++;
@@ -182,7 +187,7 @@ static void stub_on_packet(struct peer *p, const struct mqtt_frame *frame, struc
     case MQTT_PUBREC: stub_answer(p, MQTT_PUBREL, body); return;
     case MQTT_PUBREL: stub_answer(p, MQTT_PUBCOMP, body); return;
     case MQTT_PUBLISH:
-        if (mqtt_publish_read(frame->first, body, p->is_v5, &publish) != 0) die("a malformed PUBLISH");
+        if (mqtt_publish_read(frame->first, body, p->is_v5, &publish) != 0) die("malformed PUBLISH");
         p->received++;
         if (publish.qos > 0) mqtt_ack_write(&p->out, publish.qos == 2 ? MQTT_PUBREC : MQTT_PUBACK, publish.id);
         if (p->is_each) peer_flush(p);
@@ -201,8 +206,8 @@ static void stub_serve(struct peer *p)
         peer_flush(p);
         bool has_more = p->began_ns != 0 && p->qos == 0 && p->sent < p->count;
         struct pollfd polled = { .fd = p->fd, .events = (short)(POLLIN | (p->out.length > 0 || has_more ? POLLOUT : 0)) };
-        if (poll(&polled, 1, 10000) <= 0) die("the client is silent");
-        if ((polled.revents & (POLLIN | POLLHUP | POLLERR)) != 0 && !peer_read(p, stub_on_packet)) die("the client is gone");
+        if (poll(&polled, 1, 10000) <= 0) die("timed out waiting for the client");
+        if ((polled.revents & (POLLIN | POLLHUP | POLLERR)) != 0 && !peer_read(p, stub_on_packet)) die("the client disconnected");
     }
     (void)printf("in=%llu out=%llu seconds=%.6f\n", (unsigned long long)p->sent, (unsigned long long)p->received,
                  (double)(clock_monotonic_ns() - p->began_ns) / 1e9);

@@ -1,8 +1,10 @@
-"""Throughput and added latency of the MQTT data path, everything through one broker on one machine, in one run.
+"""Measures the throughput and added latency of the MQTT data path on one machine.
 
-Rows: a raw relay on our codec (the limit of one connection at this broker), perun, perun with paho, a plain paho loop; messages a second,
-and processor time of the relay and of the broker for each message. Then the added latency at 5,000 events a second, the same at 100 a second
-on a mosquitto with its default settings, and perun against a stub broker that only counts (there perun is the bottleneck)."""
+- Throughput and CPU time per message of a minimal relay, perun, perun with the Paho client, and a plain Paho relay. The
+  minimal relay shows the limit of one broker connection.
+- Added latency at 5,000 events per second, and at 100 per second with Mosquitto's default settings.
+- Throughput against a stub broker, where perun is the bottleneck.
+- Overhead of `perun trace`."""
 import os
 import pathlib
 import re
@@ -19,9 +21,10 @@ from tests.harness.process import Process
 PAYLOAD_BYTES = 150
 AHEAD = {0: 5000, 1: 1000}
 LATENCY_RATE = 5000
-STOCK_RATE = 100                         # so rare that each packet waits for the acknowledgement of the one before, if anything does
+STOCK_RATE = 100  # Events per second. A low rate exposes delays caused by Nagle's algorithm.
 TICKS = os.sysconf("SC_CLK_TCK")
-GATES_PER_CORE = {0: 800_000, 1: 400_000, 2: 250_000}     # exactly once may cost 1.6 times as much
+# Minimum messages per CPU second, by QoS. QoS 2 may cost 1.6 times as much as QoS 1.
+GATES_PER_CORE = {0: 800_000, 1: 400_000, 2: 250_000}
 
 
 def tool(name):
@@ -43,7 +46,7 @@ def program(port, qos, client=None):
 
 
 class Perun(Process):
-    """`perun run` with the program in a file."""
+    """A `perun run` process for the given program text."""
 
     def __init__(self, folder, name, text):
         path = pathlib.Path(folder) / f"{name}.vpl"
@@ -60,7 +63,7 @@ class Relay(Process):
 
 
 def relays(folder):
-    """name -> function of port and QoS that makes the process."""
+    """Returns a factory for each relay, by name. A factory takes a port and a QoS and returns a process."""
     paho, raw = tool("bench_relay_paho"), tool("bench_relay")
     return {"raw_relay": lambda port, qos: Relay("raw", [raw, "relay", port, qos, "in/0", "out/0"], folder),
             "perun": lambda port, qos: Perun(folder, "perun", program(port, qos)),
@@ -74,7 +77,7 @@ def received(load):
 
 
 def throughput(folder, name, make, qos, seconds):
-    """One broker and one relay of their own for each row: nothing of the one before is left."""
+    """Measures one relay. Each measurement starts a new broker and relay, so that earlier runs cannot affect it."""
     clock = threading.Event()
     broker = Broker(folder, name=f"broker-{name}-{qos}").start()
     relay = make(broker.port, qos).start()
@@ -90,7 +93,7 @@ def throughput(folder, name, make, qos, seconds):
     for process in (load, relay):
         process.stop()
     broker.stop()
-    assert count > 0, f"{name}: nothing came through; {relay.lines[-3:]}"
+    assert count > 0, f"{name}: no messages were relayed; last output: {relay.lines[-3:]}"
     prefix = f"qos{qos}.{name}"
     return [{"name": f"{prefix}.messages_s", "value": count / took, "unit": "1/s", "n": count},
             {"name": f"{prefix}.relay_cpu_us", "value": relay_cpu / count * 1e6, "unit": "us", "n": count},
@@ -100,20 +103,21 @@ def throughput(folder, name, make, qos, seconds):
 
 
 def latencies(load, counts):
-    """In us, of the events whose numbers count."""
+    """Returns the latencies in microseconds of the events for which include(seq) is true."""
     load.read()
     return [(ns - load.sent_times[seq]) / 1000 for ns, seq in load.arrivals[0] if counts(seq)]
 
 
 def stock_broker(folder, name):
-    """mosquitto as it comes, but for who may connect: Nagle's algorithm is on."""
+    """Returns a Mosquitto broker that allows anonymous clients and otherwise uses defaults, including Nagle's
+    algorithm."""
     broker = Broker(folder, name=name)
     broker.config.write_text(f"listener {broker.port} 127.0.0.1\nallow_anonymous true\nlog_dest stderr\n")
     return broker
 
 
 def latency(folder, seconds, rate=LATENCY_RATE, prefix="latency", make_broker=lambda folder, name: Broker(folder, name=name), gates=(150, 2000)):
-    """Publish to receive through perun, minus the same to a direct subscription to a broker of its own, without perun."""
+    """Measures the latency that perun adds, compared with a direct subscription on a separate broker."""
     rows, found = [], {}
     for name, into, out in (("direct", "in/", "in/"), ("through_perun", "in/", "out/")):
         broker = make_broker(folder, f"broker-{prefix}-{name}").start()
@@ -135,7 +139,7 @@ def latency(folder, seconds, rate=LATENCY_RATE, prefix="latency", make_broker=la
 
 
 def stub_program(ports, qos, inflight):
-    """A connector and a stream for each broker, in one pipeline."""
+    """Returns a program with one connector and one stream per broker."""
     extra = f", inflight: {inflight}" if inflight else ""
     return "".join(f'connector mq{i} = mqtt(host: "127.0.0.1", port: {port}, qos: {qos}{extra})\n'
                    f'stream Out{i} = SensorReading.from(mq{i}, topic: "in/0").where(temperature > 50.0).to(mq{i}, topic: "out/0")\n'
@@ -143,9 +147,11 @@ def stub_program(ports, qos, inflight):
 
 
 def against_stub(folder, qos, count, name="", inflight=None, brokers=1, style=(), inputs=None):
-    """Messages a second in, half of them out again, of one worker against brokers that only count. At QoS 1 one connection and its broker
-    wait for each other once for each `inflight` messages: with the default of 20 the core is asleep in between, and what that costs is
-    measured with it. Several connections keep it awake. inputs: their QoS, if it is another one than the program's."""
+    """Measures one worker's throughput against stub brokers, with a filter that passes half of the messages.
+
+    At QoS 1, the worker waits for the broker after every `inflight` messages. With the default of 20, the core goes
+    idle during that wait, so the result includes the wakeup cost. Several brokers keep the core busy. `inputs` sets the
+    QoS of the inputs if it differs from the program's QoS."""
     prefix = f"stub.qos{qos}{name}"
     stubs = [Process(f"{prefix}-{i}", [tool("bench_relay"), "stub", qos if inputs is None else inputs, count // brokers, *style], folder).start() for i in range(brokers)]
     ports = [int(stub.wait_line("port=", 5).split("=")[1]) for stub in stubs]
@@ -167,11 +173,12 @@ def exactly_once(rows, count):
     return [{"name": f"{name}.cpu_to_qos1", "value": cpu[name] / cpu["stub.qos1"], "unit": "", "n": count, "gate": 1.6} for name in ("stub.qos2", "stub.qos2_inputs_1")]
 
 
-TRACED = {"filter": "", "state": ".partition_by(seq % 5000).changed(seq)"}       # what it remembers is copied for each input that is explained
+# Extra operators for the trace benchmarks. Tracing a stateful pipeline copies state for each sampled input.
+TRACED = {"filter": "", "state": ".partition_by(seq % 5000).changed(seq)"}
 
 
 def instructions(name, count, is_traced):
-    """Of the thread that runs the pipeline, for so many inputs."""
+    """Returns the number of instructions that the pipeline's thread executes for `count` inputs."""
     with Cluster(coordinators=1, workers=1, broker=False) as cluster:
         worker = cluster.workers[0]
         worker.process.stop()
@@ -189,12 +196,14 @@ def instructions(name, count, is_traced):
         stub.stop()
         worker.process.terminate(60)
         texts = [path.read_text() for path in cluster.folder.glob("counted-*")]
-        return max(int(re.search(r"^totals: (\d+)", text, re.M)[1]) for text in texts if "lane_take" in text)
+        return max(int(re.search(r"^totals: (\d+)", text, re.M)[1]) for text in texts if "channel_process" in text)
 
 
 def tracing(name, count):
-    """Instructions, since a few in a hundred are lost in the noise of times. It is an upper bound: under valgrind far fewer inputs come in a second, and as
-    many of them are explained."""
+    """Measures the overhead of tracing in instructions, because timing noise would hide a few percent.
+
+    The result is an upper bound. Valgrind lowers the input rate, but the number of traced inputs per second is
+    unchanged."""
     plain, traced = (instructions(name, count, is_traced) for is_traced in (False, True))
     return [{"name": f"trace.{name}.instructions_per_message", "value": plain / count, "unit": "1", "n": count},
             {"name": f"trace.{name}.more_while_traced", "value": (traced / plain - 1) * 100, "unit": "%", "n": count, "gate": 3}]
@@ -211,12 +220,12 @@ def run(quick):
         rows += latency(folder, seconds)
         rows += latency(folder, seconds, STOCK_RATE, "latency_stock", stock_broker, (1000, 10000))
         count = 200_000 if quick else 2_000_000
-        print("  against brokers that only count", flush=True)
+        print("  stub brokers", flush=True)
         rows += against_stub(folder, 0, count) + against_stub(folder, 1, count) + against_stub(folder, 1, count, "_brokers_4", brokers=4)
         rows += against_stub(folder, 2, count) + against_stub(folder, 2, count, "_inputs_1", inputs=1)
         rows += exactly_once(rows, count)
         rows += against_stub(folder, 1, count, "_inflight_100", inflight=100) + against_stub(folder, 1, count // 4, "_each", style=["each"])
-    print("  while it is traced", flush=True)
+    print("  trace overhead", flush=True)
     for name in TRACED:
         rows += tracing(name, 200_000 if quick else 1_000_000)
     return rows

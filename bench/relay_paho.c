@@ -1,7 +1,7 @@
-/* A plain loop on the paho library: what arrives is published on another topic from the library's callback. The usual way to write it,
- * as a yardstick; it acknowledges an input before its output has left.
+/* A typical Paho relay, used as a baseline. It republishes each message from the library's callback and runs until
+ * killed. Unlike perun, it acknowledges an input before the output is sent.
  *
- * usage: bench_relay_paho PORT QOS IN OUT        until it is killed */
+ * usage: bench_relay_paho PORT QOS IN OUT */
 #include <MQTTAsync.h>
 #include <signal.h>
 #include <stdio.h>

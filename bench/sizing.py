@@ -1,4 +1,4 @@
-"""The constants that docs/operating.md sizes a cluster with: memory of a process, a pipeline and a device, processor time of an event, disk of a change."""
+"""Measures the memory, CPU and disk costs listed in docs/operations/sizing.md."""
 import json
 import pathlib
 import tempfile
@@ -10,16 +10,16 @@ from tests.harness.process import wait_until
 
 WINDOW = ('stream Means = SensorReading.from(mq, topic: "in").partition_by(sensor).window(1h).aggregate(mean: avg(temperature), n: count())'
           '.to(mq, topic: "out")\n')
-QUICK = 1000, 20000, 20000, 200              # pipelines, events, devices, deployments
+QUICK = 1000, 20000, 20000, 200  # Numbers of pipelines, events, devices and deployments.
 
 
 def row(name, value, unit, n, gate=None):
     return {"name": name, "value": value, "unit": unit, "n": n, "gate": gate}
 
 
-def metric(node, start):
-    """The sum of what begins so in the metrics of a process."""
-    return sum(float(line.rsplit(" ", 1)[1]) for line in node.api.get("/metrics").body.decode().splitlines() if line.startswith(start))
+def metric(node, prefix):
+    """Returns the sum of the node's metrics whose names start with `prefix`."""
+    return sum(float(line.rsplit(" ", 1)[1]) for line in node.api.get("/metrics").body.decode().splitlines() if line.startswith(prefix))
 
 
 def deploy(cluster, source):
@@ -28,13 +28,15 @@ def deploy(cluster, source):
 
 
 def written_bytes(node):
-    """To files and sockets."""
+    """Returns the number of bytes that the process has written to files and sockets."""
     lines = pathlib.Path(f"/proc/{node.process.pid}/io").read_text(encoding="ascii").splitlines()
-    return int(next(line for line in lines if line.startswith("wchar: ")).split()[1])      # write_bytes counts whole folios, of 256 KiB here
+    # Use wchar, because write_bytes counts whole page cache folios, which can be 256 KiB.
+    return int(next(line for line in lines if line.startswith("wchar: ")).split()[1])
 
 
 def cost_of_events(source, count, make_payload, worker_flags=()):
-    """One worker, one pipeline: what `count` events take of the processor (s), of memory, and what is written for them (bytes)."""
+    """Sends `count` events through one pipeline. Returns the worker's CPU seconds, memory growth in bytes and bytes
+    written."""
     with Cluster(coordinators=1, workers=1, worker_flags=worker_flags) as cluster:
         cluster.add_mqtt_connector()
         deploy(cluster, source)
@@ -46,7 +48,7 @@ def cost_of_events(source, count, make_payload, worker_flags=()):
             for n in numbers:
                 events.client.publish("in", make_payload(n), qos=1)
             wait_until(lambda: metric(worker, "perun_pipeline_events_in_total") == before + len(numbers), 300, "all events to be handled", every=0.05)
-        send(range(100))                     # what the first ones need is no part of it
+        send(range(100))  # Warm up to exclude one-time costs.
         cpu, rss, disk = metric(worker, "process_cpu_seconds_total"), worker.process.rss_bytes(), written_bytes(worker)
         send(range(100, 100 + count))
         taken = metric(worker, "process_cpu_seconds_total") - cpu, worker.process.rss_bytes() - rss, written_bytes(worker) - disk
@@ -60,7 +62,8 @@ def reading(n, sensors):
 
 
 def disk_of_changes(count):
-    """What a coordinator writes for one deployment, and for traffic: nothing."""
+    """Measures a coordinator's writes per deployment. Also counts the Raft entries caused by events, which should be
+    zero."""
     with Cluster(coordinators=1, workers=1, worker_flags=["--max-pipelines", "1000"]) as cluster:
         cluster.add_mqtt_connector()
         coordinator = cluster.coordinators[0]

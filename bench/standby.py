@@ -1,6 +1,7 @@
-"""What a hot standby gives and what it costs: how soon results come from elsewhere, added latency, processor time, the pause for a copy.
+"""Measures takeover time, added latency, CPU time and snapshot pauses for pipelines with a hot standby.
 
-Each event changes a running total, and every second one gives a result. All results of every part are counted."""
+Each event updates a running total, and every second event produces a result. Every part also checks for lost
+results."""
 import contextlib
 import json
 import os
@@ -13,12 +14,12 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import wait_until
 
-FULL = {"kills": 300, "freezes": 100, "seconds": 4.0, "rounds": 5, "copies": 10, "state_mb": 100, "crowd": 1000, "crowds": 5}
-QUICK = {"kills": 30, "freezes": 10, "seconds": 1.5, "rounds": 3, "copies": 3, "state_mb": 100, "crowd": 1000, "crowds": 2}
+FULL = {"kills": 300, "freezes": 100, "seconds": 4.0, "rounds": 5, "snapshots": 10, "state_mb": 100, "pipelines": 1000, "mass_failover_rounds": 5}
+QUICK = {"kills": 30, "freezes": 10, "seconds": 1.5, "rounds": 3, "snapshots": 3, "state_mb": 100, "pipelines": 1000, "mass_failover_rounds": 2}
 RATE, LATENCY_RATE, CPU_RATE = 2000, 5000, 10000
 PAD_BYTES = 100000
 HANG_S = 120
-IS_PATIENT = False                       # where silence matters the defaults count
+RELAXED_TIMEOUTS = False  # Use the default failure detection timeouts where they affect the measurement.
 FAULTS = [("kill_primary", 0, "kills"), ("kill_standby", 1, "kills"), ("freeze_primary", 0, "freezes"), ("freeze_standby", 1, "freezes")]
 TOTAL = ('stream Out = SensorReading.from(mq, topic: "in/0").emit(seq, temperature, total: (prev(total) ?? 0) + seq)'
          '.where(temperature > 50.0).to(mq, topic: "out/{number}")\n')
@@ -34,13 +35,13 @@ def quantiles(name, values, unit, **gates):
 
 
 def cpu_seconds(worker):
-    """Of all its threads, to the nanosecond."""
+    """Returns the CPU time of all threads of the worker, with nanosecond resolution."""
     tasks = f"/proc/{worker.process.pid}/task"
     return sum(int(open(f"{tasks}/{task}/schedstat", encoding="ascii").read().split()[0]) for task in os.listdir(tasks)) / 1e9
 
 
 class Bench:
-    """A cluster, pipelines that remember, and the meter."""
+    """A cluster with stateful pipelines and a load generator."""
 
     def __init__(self, cluster, sources, **fields):
         self.cluster = cluster
@@ -48,14 +49,15 @@ class Bench:
         pipelines = [{"name": f"p{number}", "source": source, **fields} for number, source in enumerate(sources)]
         answer = cluster.api().post("pipeline-groups", {"name": "g", "pipelines": pipelines})
         assert answer.status == 201, answer
-        self.wait_whole()
+        self.wait_in_sync()
         self.load = Load(cluster.folder, cluster.broker.port, topics=len(sources)).start()
 
     def placements(self):
         return self.cluster.api().get("pipeline-groups/g").json["placements"]
 
-    def wait_whole(self):
-        """All run, each with a standby in sync if there is a second worker."""
+    def wait_in_sync(self):
+        """Waits until all pipelines are running and returns their placements. If several workers are alive, each
+        pipeline must also have a standby in sync."""
         living = {worker.id for worker in self.cluster.workers if worker.process.is_alive() and not worker.process.is_frozen}
         is_followed = len(living) > 1
 
@@ -68,15 +70,16 @@ class Bench:
             placements = self.placements()
             return all(map(is_whole, placements)) and placements
         self.cluster.wait_workers_ready(HANG_S)
-        return wait_until(all_of_them, HANG_S, "all pipelines to run, with their standbys", every=0.05)
+        return wait_until(all_of_them, HANG_S, "all pipelines to run with their standbys in sync", every=0.05)
 
     def pair(self):
-        placement = self.wait_whole()[0]
+        placement = self.wait_in_sync()[0]
         return self.cluster.worker(placement["worker_id"]), self.cluster.worker(placement["standby"]["worker_id"])
 
-    def results_after_ms(self, moment):
-        """From the fault until the first result of an event that was sent when the fault had bitten."""
-        return (self.load.wait_after([0], time.monotonic_ns())[0] - moment) / 1e6
+    def results_after_ms(self, fault_time):
+        """Returns the ms from `fault_time` until the first result of an event that was sent after the fault took
+        effect."""
+        return (self.load.wait_after([0], time.monotonic_ns())[0] - fault_time) / 1e6
 
     def counts(self, name):
         result = self.load.finish()
@@ -95,9 +98,10 @@ def running(sources, workers, is_patient=True, worker_flags=(), **fields):
 
 
 def faults(sizes):
-    """Times count from right before the signal."""
+    """Measures the output pause when the primary or standby is killed or frozen. Timing starts just before the
+    signal."""
     found = {}
-    with running([TOTAL.format(number=0)], 3, is_patient=IS_PATIENT) as bench:
+    with running([TOTAL.format(number=0)], 3, is_patient=RELAXED_TIMEOUTS) as bench:
         bench.load.rate(RATE)
         for name, role, count in FAULTS:
             for _ in range(sizes[count]):
@@ -107,8 +111,9 @@ def faults(sizes):
                 found.setdefault(name, []).append(bench.results_after_ms(moment))
                 victim.process.kill()
                 victim.process.is_frozen = False
-                bench.wait_whole()
-                victim.id = f"{name}-{len(found[name])}"         # one that dies again and again would get nothing for some seconds
+                bench.wait_in_sync()
+                # Use a new id, because a worker that crashes repeatedly receives no pipelines for several seconds.
+                victim.id = f"{name}-{len(found[name])}"
                 victim.start()
         counts = bench.counts("faults")
     gates = {"kill_primary": {"p50": 5, "p99": 25}, "kill_standby": {"p99": 10}, "freeze_primary": {"p99": 300}, "freeze_standby": {"p99": 300}}
@@ -116,70 +121,71 @@ def faults(sizes):
 
 
 def steady(bench, rate, seconds):
-    """Latencies in us, and processor time of the workers for an event in us."""
+    """Runs a steady load. Returns the latencies and the workers' CPU time per event, both in microseconds."""
     load, workers = bench.load, [worker for worker in bench.cluster.workers if worker.process.is_alive()]
-    load.rate(RATE).wait_after([0], time.monotonic_ns())             # nothing waits any more of what was before
+    load.rate(RATE).wait_after([0], time.monotonic_ns())  # Drain the backlog of the previous measurement.
     load.rate(rate).wait_some(0.2)
     first, cpu = len(load.read().sent_times), sum(map(cpu_seconds, workers))
-    time.sleep(seconds)                  # reading the ledger meanwhile would take a processor from those that are measured
+    time.sleep(seconds)  # Do not poll the ledger, which would take CPU time from the workers.
     cpu = sum(map(cpu_seconds, workers)) - cpu
-    last = wait_until(lambda: len(load.read().sent_times) > first + 1 and len(load.sent_times), HANG_S, "the load to have sent something")
+    last = wait_until(lambda: len(load.read().sent_times) > first + 1 and len(load.sent_times), HANG_S, "the load generator to send events")
     load.wait_after([0], time.monotonic_ns())
     load.rate(0)
     return latencies(load, lambda seq: first <= seq < last), cpu / (last - first) * 1e6
 
 
 def costs(sizes):
-    """In turns, alone and with a standby: other load disturbs both alike."""
-    latency, cpu = {"alone": [], "followed": []}, {"alone": [], "followed": []}
+    """Measures latency and CPU time with and without a standby. The two cases alternate, so that other load affects
+    both equally."""
+    latency, cpu = {"alone": [], "with_standby": []}, {"alone": [], "with_standby": []}
     with running([TOTAL.format(number=0)], 2) as bench:
         for _ in range(sizes["rounds"]):
             standby = bench.pair()[1]
-            for name in ("followed", "alone"):
+            for name in ("with_standby", "alone"):
                 latency[name] += steady(bench, LATENCY_RATE, sizes["seconds"])[0]
                 cpu[name].append(steady(bench, CPU_RATE, sizes["seconds"])[1])
                 standby.process.stop()
-                wait_until(lambda: bench.placements()[0]["standby"]["worker_id"] is None, HANG_S, "nobody to follow it")
+                wait_until(lambda: bench.placements()[0]["standby"]["worker_id"] is None, HANG_S, "the standby to be removed")
             standby.start()
         rows = bench.counts("costs")
     rows += [one for name, values in latency.items() for one in quantiles(f"latency.{name}_us", values, "us")]
     for label, q, gate in (("p50", 0.5, 50), ("p99", 0.99, 500)):
-        rows.append(row(f"latency.added_us.{label}", quantile(latency["followed"], q) - quantile(latency["alone"], q), "us", len(latency["followed"]), gate))
+        rows.append(row(f"latency.added_us.{label}", quantile(latency["with_standby"], q) - quantile(latency["alone"], q), "us", len(latency["with_standby"]), gate))
     rows += [row(f"cpu.{name}_us_per_event", quantile(values, 0.5), "us", len(values)) for name, values in cpu.items()]
-    return rows + [row("cpu.both_to_alone", quantile([a / b for a, b in zip(cpu["followed"], cpu["alone"])], 0.5), "", sizes["rounds"], 2)]
+    return rows + [row("cpu.both_to_alone", quantile([a / b for a, b in zip(cpu["with_standby"], cpu["alone"])], 0.5), "", sizes["rounds"], 2)]
 
 
-def copies(sizes):
-    """The longest that a result waits, from the start of a new standby until it has everything."""
+def snapshots(sizes):
+    """Measures the highest output latency while a new standby starts and receives its initial snapshot."""
     pauses, took, count = [], [], sizes["state_mb"] * 1000000 // PAD_BYTES
-    with running([TOTAL.format(number=0) + HELD], 2, is_patient=IS_PATIENT) as bench:
+    with running([TOTAL.format(number=0) + HELD], 2, is_patient=RELAXED_TIMEOUTS) as bench:
         source = Source(bench.cluster.broker.port, [])
         for _ in range(count):
             source.client.publish("big", json.dumps({"event_type": "Big", "pad": "x" * PAD_BYTES}), qos=1).wait_for_publish(HANG_S)
         source.close()
         wait_until(lambda: any(o["stream"] == "Held" and o["state_bytes"] >= count * PAD_BYTES for o in bench.cluster.api().get("pipelines/g/p0").json["operators"] or []),
-                   HANG_S, "all to be held")
+                   HANG_S, "the window to buffer all events")
         bench.load.rate(RATE)
-        for _ in range(sizes["copies"]):
+        for _ in range(sizes["snapshots"]):
             standby = bench.pair()[1]
             standby.kill()
             bench.load.wait_some(0.2)
             begin = time.monotonic_ns()
             standby.start()
-            bench.wait_whole()
-            bench.load.wait_after([0], begin)        # at least one was sent meanwhile
+            bench.wait_in_sync()
+            bench.load.wait_after([0], begin)  # Ensure that the interval contains at least one event.
             end, sent = time.monotonic_ns(), bench.load.sent_times
             bench.load.wait_after([0], end)
             pauses.append(max(latencies(bench.load, lambda seq: begin <= sent[seq] < end)) / 1000)
             took.append((end - begin) / 1e6)
-        counts = bench.counts("copy")
-    name = f"copy_{sizes['state_mb']}_mb"
+        counts = bench.counts("snapshot")
+    name = f"snapshot_{sizes['state_mb']}_mb"
     return quantiles(f"{name}.pause_ms", pauses, "ms", p50=5) + quantiles(f"{name}.in_sync_after_ms", took, "ms") + counts
 
 
-def crowd(sizes, qos=1):
-    """All pipelines are on one worker and read one topic. One event follows its death at once: when does each have its result?"""
-    count, found, in_sync = sizes["crowd"], [], []
+def mass_failover(sizes, qos=1):
+    """Kills a worker that runs many pipelines, publishes one event to all of them, and times each pipeline's result."""
+    count, found, in_sync = sizes["pipelines"], [], []
     sources = [TOTAL.format(number=number).replace(")\n", f", qos: {qos})\n") for number in range(count)]
     with running(sources, 2, worker_flags=["--max-pipelines", 2 * count], worker_affinity="w1") as bench:
         source = Source(bench.cluster.broker.port, [])
@@ -190,29 +196,29 @@ def crowd(sizes, qos=1):
             def came():
                 firsts = [next((ns for ns, of in arrivals if of == seq), None) for arrivals in bench.load.read().arrivals]
                 return None not in firsts and firsts
-            return wait_until(came, HANG_S, "a result of each pipeline", every=0.25)
-        for number in range(sizes["crowds"]):
+            return wait_until(came, HANG_S, "a result from each pipeline", every=0.25)
+        for number in range(sizes["mass_failover_rounds"]):
             results(2 * number)
             victim, moment = bench.pair()[0], time.monotonic_ns()
             victim.kill()
             found += [(ns - moment) / 1e6 for ns in results(2 * number + 1)]
             moment = time.monotonic()
             victim.start()
-            lost = sum(placement["states_lost"] for placement in bench.wait_whole())
+            lost = sum(placement["states_lost"] for placement in bench.wait_in_sync())
             in_sync.append((time.monotonic() - moment) * 1000)
         source.close()
-    name = f"crowd_{count}" + ("" if qos == 1 else f"_qos_{qos}")
+    name = f"mass_failover_{count}" + ("" if qos == 1 else f"_qos_{qos}")
     return quantiles(f"{name}.results_after_ms", found, "ms", p99=100) + quantiles(f"{name}.in_sync_after_ms", in_sync, "ms") + [row(f"{name}.states_lost", lost, "", count, 0)]
 
 
-def crowd_qos_2(sizes):
-    return crowd(sizes, 2)
+def mass_failover_qos_2(sizes):
+    return mass_failover(sizes, 2)
 
 
 def run(quick, only=None):
-    rows, parts = [], {part.__name__: part for part in (faults, costs, copies, crowd, crowd_qos_2)}
+    rows, parts = [], {part.__name__: part for part in (faults, costs, snapshots, mass_failover, mass_failover_qos_2)}
     if unknown := set(only or ()) - set(parts):
-        raise SystemExit(f"standby has no part {', '.join(sorted(unknown))}: it has {', '.join(parts)}")
+        raise SystemExit(f"standby: unknown part {', '.join(sorted(unknown))}; choose from {', '.join(parts)}")
     for name in only or parts:
         print(f"  {name}", flush=True)
         rows += parts[name](QUICK if quick else FULL)

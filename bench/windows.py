@@ -1,4 +1,6 @@
-"""Windows, patterns and joins from file to nowhere: the time of an event on one core, beside Flink SQL on the same file where that can be had."""
+"""Measures the single-core time per event of windows, patterns and joins, compared with Flink SQL if available.
+
+Events are read from a file, and outputs are discarded."""
 import bisect
 import os
 import pathlib
@@ -14,17 +16,17 @@ ROOT = pathlib.Path(__file__).resolve().parents[1]
 OUT = ROOT / "build/bench"
 SIMULATE = (ROOT / "build/release/perun", "simulate", "--end", "drop")
 DEVICES = 1000
-SLICE = 20_000                       # events
+SLICE = 20_000  # Events per timed slice.
 HEAD = 'connector Mq = mqtt(host: "localhost")\n'
 SOURCE = 'Reading.from(Mq, topic: "in", time: ts)'
 AGGREGATE = ".aggregate(a: avg(temperature), m: max(temperature), n: count())"
 
-# The gates are ns per event on the core on which they were set: there the last perun without windows took FILTER_NS for this filter. It runs here, too.
-# On a slower core the gates are as much higher.
+# The limits, in ns per event, were set on a CPU where STATELESS_COMMIT took FILTER_NS for FILTER. That commit is the
+# last one without windows. Each run measures it again and scales the limits up on a slower CPU.
 STATELESS_COMMIT = "73984bacaba52e4d22c63c0de44b880e95feadd6"
 FILTER = 'stream S = Reading.from(Mq, topic: "in").where(temperature > 50.0).emit(id, temperature)'
 FILTER_NS = 120
-# name -> program, gate
+# Maps each name to (program, limit in ns per event).
 WORKLOADS = {
     "filter_timed": (f"stream S = {SOURCE}.where(temperature > 50.0).emit(id, temperature)", None),
     "tumbling": (f"stream S = {SOURCE}.partition_by(device).window(10s){AGGREGATE}", 200),
@@ -37,7 +39,8 @@ WORKLOADS = {
 }
 FLINK_WINDOW = ("SELECT device, window_end, AVG(temperature) AS a, MAX(temperature) AS m, COUNT(*) AS n FROM TABLE(%s) "
                 "GROUP BY device, window_start, window_end")
-# name -> the same in Flink SQL; its join gives each pair within 10 s, ours the newest of each side
+# Equivalent Flink SQL queries. The Flink join emits every pair within 10 s, whereas perun joins the latest event of
+# each side.
 FLINK = {
     "filter_timed": "SELECT id, temperature FROM events WHERE temperature > 50.0",
     "tumbling": FLINK_WINDOW % "TUMBLE(TABLE events, DESCRIPTOR(t), INTERVAL '10' SECOND)",
@@ -55,7 +58,7 @@ def row(name, value, unit, n, gate=None):
 
 
 def write_events(count, devices=DEVICES):
-    """One event a second of each device: first of one after the other, then in any order."""
+    """Writes about one event per device per second. Each device first appears once in order, and then at random."""
     path = OUT / f"readings-{count}-{devices}.ndjson"
     rng, now = random.Random(7), 1767225600000
     with open(path, "w", encoding="utf-8") as file:
@@ -67,14 +70,17 @@ def write_events(count, devices=DEVICES):
 
 
 def most_bytes(pid):
-    """0: it has ended. Not what wait() says: that counts our own memory, which it had before it became another program."""
+    """Returns the peak resident memory of a process, or 0 if it has exited. The peak reported by wait() is unsuitable
+    because it includes the memory inherited before exec."""
     found = re.search(r"VmHWM:\s+(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())
     return int(found[1]) * 1024 if found else 0
 
 
 def slices(program, events, first, count, simulate=SIMULATE):
-    """One run over the `count` events of a file: ns for each slice behind the `first`, and the most memory in bytes.
-    The process shares its place in the file with us, so it is watched from outside. By the clock: its processor time is told only at each tick."""
+    """Runs a program once. Returns the ns for each slice after the `first` events, and the peak memory in bytes.
+
+    Progress is read from the file offset, which the child shares with this process. The times are wall-clock times,
+    because the child's CPU time is updated only once per tick."""
     (OUT / "windows.vpl").write_text(HEAD + program + "\n")
     command = [*simulate, "-q", "-p", OUT / "windows.vpl", "-e", "-"]
     places, times, size, memory = [0], [time.monotonic_ns()], events.stat().st_size, 0
@@ -83,7 +89,7 @@ def slices(program, events, first, count, simulate=SIMULATE):
         while places[-1] < size and os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None:
             time.sleep(0.002)
             place, now = file.tell(), time.monotonic_ns()
-            if place == file.tell():                       # else we were interrupted in between
+            if place == file.tell():  # Discard the sample if the offset changed while the clock was read.
                 places.append(place)
                 times.append(now)
             if len(places) % 16 == 0:
@@ -99,7 +105,10 @@ def slices(program, events, first, count, simulate=SIMULATE):
 
 
 def measure(jobs, first, count, rounds):
-    """name -> (program, file, perhaps another `simulate`), in turns. By name: ns per event with each slice at its best, the same of the median round, and the most memory."""
+    """Runs the jobs in alternation. `jobs` maps a name to (program, events file, optional simulate command).
+
+    In each job's result, `best` is the ns per event using the fastest time of each slice, `p50` is the ns per event of
+    the median round, and `bytes` is the peak memory."""
     runs = {name: [] for name in jobs}
     for _ in range(rounds):
         for name, (program, events, *simulate) in jobs.items():
@@ -110,7 +119,7 @@ def measure(jobs, first, count, rounds):
 
 
 def partitions(rounds):
-    """What an event costs, and a device, when a million devices have an open window."""
+    """Measures the time per event and the memory per device when a million devices have an open window."""
     program = f"stream S = {SOURCE}.partition_by(device).window(1h){AGGREGATE}"
     few, many = measure({devices: (program, write_events(3_000_000, devices)) for devices in (1000, 1_000_000)}, 1_100_000, 3_000_000, rounds).values()
     return [row("partitions_1000.ns_per_event", few["best"], "ns", few["n"]), row("partitions_1000000.ns_per_event", many["best"], "ns", many["n"]),
@@ -119,7 +128,8 @@ def partitions(rounds):
 
 
 def flink(name, short, long, events):
-    """None without the jars of Flink (bench/flink/peer.py)."""
+    """Returns Flink's ns per event, or None if the workload has no query or the FLINK environment variable is not
+    set."""
     if name not in FLINK or "FLINK" not in os.environ:
         return None
     seconds = [peer.run(path, [(FLINK[name], peer.NOWHERE)]) for path in (short, long)]
@@ -143,7 +153,8 @@ def build_baseline():
 
 def run(quick):
     OUT.mkdir(parents=True, exist_ok=True)
-    few, many = (100_000, 600_000) if quick else (700_000, 3_000_000)             # behind the first the longest window is full
+    # The first `few` events are a warm-up. In a full run, they fill the longest window.
+    few, many = (100_000, 600_000) if quick else (700_000, 3_000_000)
     short, long = write_events(few), write_events(many)
     stateless = build_baseline()
     workloads = {"filter": (FILTER, FILTER_NS), **WORKLOADS}

@@ -1,4 +1,7 @@
-/* Creates tables of Flink SQL, those with a query in one job that reads the events once, and prints its seconds: java Peer WATERMARK_MS STATEMENT... */
+/* Runs Flink SQL statements and prints the job's run time in seconds. All queries run in one job, which reads the
+ * events once.
+ *
+ * usage: java Peer WATERMARK_MS STATEMENT... */
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.table.api.EnvironmentSettings;
 import org.apache.flink.table.api.StatementSet;
@@ -18,8 +21,8 @@ public class Peer {
             if (args[i].contains(" AS SELECT ")) job.addInsertSql(args[i]);
             else table.executeSql(args[i]);
         }
-        long began = System.nanoTime();
+        long started = System.nanoTime();
         job.execute().await();
-        System.out.printf("%.3f%n", (System.nanoTime() - began) / 1e9);
+        System.out.printf("%.3f%n", (System.nanoTime() - started) / 1e9);
     }
 }

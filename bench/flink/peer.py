@@ -1,7 +1,8 @@
-"""Flink SQL over a file of readings. FLINK names a folder with the jars of Flink 2: its table API, planner, runtime, files, json and cep.
+"""Runs Flink SQL on a file of events. bench/windows.py uses it to compare speed, and tests/lang/flink.py to compare
+results.
 
-The Python wheel apache-flink-libraries has them in pyflink/lib. Who asks: bench/windows.py for speed, tests/lang/flink.py for results.
-"""
+Set FLINK to a directory with the Flink 2 jars (table API, planner, runtime, files, json and cep). The Python wheel
+apache-flink-libraries contains them in pyflink/lib."""
 import os
 import pathlib
 import subprocess
@@ -15,10 +16,10 @@ def file(path):
 
 
 def run(events, queries, lateness_s=0, watermark_ms=200):
-    """Each query is a pair: SQL over the table `events` (`newest` for temporal joins), and where its rows go. Returns the seconds that all take.
+    """Runs the queries and returns their total run time in seconds.
 
-    A watermark comes whenever event time is watermark_ms further; 200 is Flink's default.
-    """
+    Each query is a pair of an SQL statement and its sink options. Statements read the table `events`, or `newest` for
+    temporal joins. `watermark_ms` is the interval between watermarks, and 200 is Flink's default."""
     statements = ["CREATE TABLE events (device INT NOT NULL, id BIGINT, temperature DOUBLE, state STRING, ts BIGINT, side INT NOT NULL, "
                   f"t AS TO_TIMESTAMP_LTZ(ts, 3), WATERMARK FOR t AS t - INTERVAL '{lateness_s}' SECOND) WITH ({file(events)})",
                   "CREATE TABLE newest (PRIMARY KEY (device, side) NOT ENFORCED) LIKE events"]

@@ -1,4 +1,4 @@
-"""Keys, roles and the rate limit."""
+"""Tests API keys, roles and the rate limit."""
 import http.client
 import signal
 
@@ -11,21 +11,21 @@ from tests.harness.http import Api
 from tests.harness.process import PATIENCE_S, wait_until
 
 
-def test_the_actor_of_the_history_is_the_name_of_the_key(keyed):
-    api = Api(keyed.coordinators[0].url, "k-op")
+def test_history_records_the_key_name_as_the_actor(keyed_cluster):
+    api = Api(keyed_cluster.coordinators[0].url, "k-op")
     answer = api.post("connectors", {"name": "named", "connector_type": "console"}, headers={"x-request-id": "r-77"})
     assert answer.status == 201
     event = [e for e in api.get("events?kind=connector_created").json["events"] if e["subject"]["id"] == "named"][0]
     assert (event["actor"], event["request_id"], event["node"]) == ("ci", "r-77", 1)
 
 
-def test_without_a_key_everybody_is_admin_whatever_key_is_sent(api):
+def test_every_client_is_admin_when_no_key_is_configured(api):
     assert Api(api.url, "anything").get("workers").status == 200
     assert Api(api.url, "anything").delete("connectors/none").status == 404
 
 
-def test_a_viewer_traces_without_payloads_and_only_as_long_as_the_key_is_there(keyed):
-    coordinator = keyed.coordinators[0]
+def test_viewer_trace_excludes_payloads_and_closes_on_key_reload(keyed_cluster):
+    coordinator = keyed_cluster.coordinators[0]
     group = {"pipelines": [{"name": "p", "source": "stream S = E.where(x > 1)"}]}
     assert Api(coordinator.url, "k-op").put("pipeline-groups/seen?wait=0", group).status == 201
     is_error(Api(coordinator.url, "k-view").get("pipelines/seen/p/trace?payload=1"), 403, "forbidden")
@@ -34,22 +34,23 @@ def test_a_viewer_traces_without_payloads_and_only_as_long_as_the_key_is_there(k
     stream = connection.getresponse()
     assert stream.readline().startswith(b"event: ")
     coordinator.process.signal(signal.SIGHUP)
-    assert not any(line == b"event: end\n" for line in stream)          # it closes, and is to be opened again
+    # The stream closes without an `end` event, so that the client reconnects.
+    assert not any(line == b"event: end\n" for line in stream)
     connection.close()
 
 
-def test_keys_are_reloaded_on_sighup_and_a_broken_file_changes_nothing(keyed):
-    coordinator = keyed.coordinators[0]
-    assert Api(coordinator.url, "k-view").delete("workers/none").json["error"] == "This takes the key of an admin, not of a viewer"
+def test_sighup_reloads_keys_and_ignores_an_invalid_file(keyed_cluster):
+    coordinator = keyed_cluster.coordinators[0]
+    assert Api(coordinator.url, "k-view").delete("workers/none").json["error"] == "This request requires an admin key, but a viewer key was given"
     connection = http.client.HTTPConnection("127.0.0.1", coordinator.port, timeout=PATIENCE_S)
     connection.request("GET", "/api/v1/cluster/events/stream", headers={"x-api-key": "k-view"})
     stream = connection.getresponse()
-    keyed.key_file.write_text('{"keys":[{"key":"new","role":"admin"}]}')
+    keyed_cluster.key_file.write_text('{"keys":[{"key":"new","role":"admin"}]}')
     coordinator.process.signal(signal.SIGHUP)
-    wait_until(lambda: Api(coordinator.url, "new").get("workers").status == 200, 5, "the new key")
+    wait_until(lambda: Api(coordinator.url, "new").get("workers").status == 200, 5, "the new key to be accepted")
     is_error(Api(coordinator.url, "k-admin").get("workers"), 401, "invalid_api_key")
-    assert stream.read() == b""                           # it has ended: its key is gone
-    keyed.key_file.write_text('{"keys":[]}')
+    assert stream.read() == b""  # The stream was closed because its key was removed.
+    keyed_cluster.key_file.write_text('{"keys":[]}')
     coordinator.process.signal(signal.SIGHUP)
     coordinator.process.wait_line("check the configuration")
     assert Api(coordinator.url, "new").get("workers").status == 200
@@ -57,7 +58,7 @@ def test_keys_are_reloaded_on_sighup_and_a_broken_file_changes_nothing(keyed):
 
 @pytest.mark.parametrize("content", ["", "{}", '{"keys":[]}', '{"keys":[{"key":"a","role":"king"}]}', '{"keys":[{"key":"","role":"admin"}]}',
                                      '{"keys":[{"key":"a","role":"admin"},{"key":"a","role":"viewer"}]}'])
-def test_a_bad_key_file_stops_the_start(tmp_path, content):
+def test_invalid_key_file_prevents_startup(tmp_path, content):
     path = tmp_path / "keys.json"
     path.write_text(content)
     cluster = Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=["--api-keys", str(path)])
@@ -69,8 +70,8 @@ def test_a_bad_key_file_stops_the_start(tmp_path, content):
         cluster.stop()
 
 
-def test_the_key_of_a_worker_comes_in_the_header_or_in_identify(keyed):
-    coordinator = keyed.coordinators[0]
+def test_worker_key_is_accepted_in_the_header_or_in_identify(keyed_cluster):
+    coordinator = keyed_cluster.coordinators[0]
     ScriptedWorker(coordinator, "w-body", key="k-op").join().close()
     ScriptedWorker(coordinator, "w-head", header_key="k-op").join().close()
     for key, code in (("wrong", "invalid_api_key"), ("", "invalid_api_key"), ("k-view", "forbidden")):
@@ -81,13 +82,13 @@ def test_the_key_of_a_worker_comes_in_the_header_or_in_identify(keyed):
         worker.wait_closed()
 
 
-def test_a_wrong_key_in_the_handshake_is_refused_before_the_upgrade(keyed):
+def test_a_wrong_key_in_the_handshake_is_refused_before_the_upgrade(keyed_cluster):
     headers = {"connection": "Upgrade", "upgrade": "websocket", "sec-websocket-version": "13", "sec-websocket-key": "AAAAAAAAAAAAAAAAAAAAAA=="}
     for key, status, code in (("wrong", 401, "invalid_api_key"), ("k-view", 403, "forbidden")):
-        is_error(Api(keyed.coordinators[0].url, key).get("ws", headers=headers), status, code)
+        is_error(Api(keyed_cluster.coordinators[0].url, key).get("ws", headers=headers), status, code)
 
 
-def test_writes_are_limited_per_second_and_reads_are_not():
+def test_rate_limit_applies_to_writes_but_not_reads():
     with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=FLAGS + ["--rate-limit", "1"]) as cluster:
         api = cluster.coordinators[0].api
         answers = [api.delete("connectors/none") for _ in range(30)]

@@ -14,9 +14,9 @@ LARGE = 'for i in 0..256:\n    stream S{i} = B.from(mq, topic: "in/{i}")' + '.to
 
 
 @pytest.fixture
-def coordinator(fresh):
-    fresh.add_mqtt_connector(url="mqtt://127.0.0.1:9")
-    return fresh.coordinators[0]
+def coordinator(fresh_cluster):
+    fresh_cluster.add_mqtt_connector(url="mqtt://127.0.0.1:9")
+    return fresh_cluster.coordinators[0]
 
 
 def group(count):

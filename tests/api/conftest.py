@@ -1,3 +1,4 @@
+"""Fixtures and helpers shared by the API tests."""
 import pathlib
 import sys
 import uuid
@@ -14,13 +15,13 @@ from tests.harness.process import wait_until                # noqa: E402
 
 Api.on_answer = staticmethod(contract.check)
 SOURCE = "stream Hot = Reading.where(temperature > 50.0)\n"
-# Nobody is lost by silence: scripted workers share one interpreter with their test, which may well be busy for a second, and they send
-# no heartbeats, however long the tests of a file take. Tests of those losses set flags of their own.
+# Long timeouts keep scripted workers from being declared lost. These workers send no heartbeats, and they share the
+# interpreter with a test that may block them for a second. Tests of failure detection set their own flags.
 FLAGS = ["--ping-misses", "100", "--heartbeat-timeout", "600", "--log-level", "debug"]
 
 
 def founded(cluster):
-    """The whole member list is known everywhere: what the group writes about itself at its start is over."""
+    """Wait until every coordinator has the full member list, which marks the end of the startup writes."""
     for coordinator in cluster.coordinators:
         wait_until(lambda c=coordinator: sum(m["version"] is not None for m in c.api.get("members").json["members"]) == len(cluster.coordinators)
                    and len(c.raft()["nodes"]) == len(cluster.coordinators), 5, f"the member list on {coordinator.name}")
@@ -28,20 +29,20 @@ def founded(cluster):
 
 
 @pytest.fixture(scope="module")
-def alone():
-    """One coordinator without workers; shared by the tests of a file, which use names of their own."""
+def shared_cluster():
+    """A coordinator without workers, shared by all tests in a module. Each test must use unique object names."""
     with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=FLAGS) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
-def api(alone):
-    return alone.coordinators[0].api
+def api(shared_cluster):
+    return shared_cluster.coordinators[0].api
 
 
 @pytest.fixture
-def fresh():
-    """One coordinator of one test."""
+def fresh_cluster():
+    """A new coordinator without workers for each test."""
     with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=FLAGS) as running:
         yield founded(running)
 
@@ -53,15 +54,15 @@ def trio():
 
 
 @pytest.fixture
-def steady():
-    """A trio whose leader stays until it ends or hands over: a machine that stands still causes no election."""
+def stable_trio():
+    """Three coordinators with a long election timeout, so that a stalled test machine does not trigger an election."""
     with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=FLAGS + ["--raft-election-ms", "5000"]) as running:
         yield founded(running)
 
 
 @pytest.fixture
-def keyed(tmp_path):
-    """One coordinator with a key of each role."""
+def keyed_cluster(tmp_path):
+    """A coordinator with an admin key, an operator key and a viewer key."""
     path = tmp_path / "keys.json"
     path.write_text('{"keys":[{"key":"k-admin","role":"admin","name":"root"},{"key":"k-op","role":"deploy","name":"ci"},'
                     '{"key":"k-view","role":"readonly","name":"eye"}]}')
@@ -71,8 +72,8 @@ def keyed(tmp_path):
 
 
 @pytest.fixture
-def joined():
-    """Makes workers that are told to be good; they leave at the end of the test."""
+def add_worker():
+    """Return a function that registers a scripted worker. The workers are closed at the end of the test."""
     made = []
 
     def make(coordinator, worker_id, **options):
@@ -93,7 +94,7 @@ def spec(name, pipelines=("px",), **more):
 
 
 def is_error(answer, status, code):
-    """The one error shape, with the request id of the header."""
+    """Assert that the response is a standard error with this status and code. Return its body."""
     assert answer.status == status, answer
     body = answer.json
     assert body["code"] == code, body

@@ -1,4 +1,4 @@
-"""Section 3.4 and 2.3 of docs/api.md."""
+"""Tests the connector routes, including validation and the masking of secrets."""
 import pytest
 
 from conftest import SOURCE, is_error, unique
@@ -33,7 +33,7 @@ def test_create_get_repeat_conflict_delete(api):
         ("client", "mosquitto"), ("websocket", "mqtt"), ("inflight", "0"), ("inflight", "many"), ("window", "1001"), ("session_expiry", "0"), ("silence_ms", "-1"),
         ("answer_ms", "99"), ("keepalive", "0"), ("client_id", "file:plant-password"), ("topic", "env:PERUN_SECRET_X"))),
 ])
-def test_what_is_refused_changes_nothing(api, change, code):
+def test_invalid_connector_is_not_stored(api, change, code):
     body = dict(MQTT, name=unique("c").replace("-", "_"))
     body.update(change)
     before = api.get("connectors").json["total"]
@@ -41,13 +41,13 @@ def test_what_is_refused_changes_nothing(api, change, code):
     assert api.get("connectors").json["total"] == before
 
 
-def test_an_unknown_type_is_told_the_known_ones(api):
+def test_unknown_type_error_lists_the_supported_types(api):
     text = is_error(api.post("connectors", {"name": "k", "connector_type": "kafka"}), 400, "connector_validation")["error"]
     assert all(known in text for known in ("mqtt", "http", "file", "console"))
 
 
-def test_misspelt_parameters_are_refused_with_the_nearest(api):
-    for change, words in (({"params": {"host": "h", "pasword": "pw"}}, "params.pasword is no parameter of mqtt connectors (did you mean `password`?)"),
+def test_misspelled_parameter_is_rejected_with_a_suggestion(api):
+    for change, words in (({"params": {"host": "h", "pasword": "pw"}}, "params.pasword is not a parameter of mqtt connectors (did you mean `password`?)"),
                           ({"params": {"host": "h", "prot": 1}}, "(did you mean `port`?)"), ({"descripton": "x"}, "(did you mean `description`?)")):
         answer = api.post("connectors", {**MQTT, "name": "typo", **change})
         assert words in is_error(answer, 400, "connector_validation")["error"]
@@ -65,7 +65,7 @@ SHOWN = {"host": "b1", "port": "1883", "password": "***", "tls": "false"}
     ({"url": "https://h/", "token": "secret"}, ({"url": "http://h/x"}, {"url": "https://mine/x"}, {"ca_file": "/mine"}), "token"),
     ({"url": "https://h/?key=secret"}, ({"url": "https://mine/?key=***"}, {"ca_file": "/mine"}), "url"),
 ])
-def test_a_stored_secret_is_sent_to_no_other_address(api, stored, changes, secret):
+def test_changing_the_address_requires_the_secret_again(api, stored, changes, secret):
     name = unique("c").replace("-", "_")
     connector = {"name": name, "connector_type": "mqtt" if "host" in stored else "http", "params": stored}
     shown = api.post("connectors", connector).json
@@ -73,7 +73,7 @@ def test_a_stored_secret_is_sent_to_no_other_address(api, stored, changes, secre
     for change in changes:
         answer = api.put(f"connectors/{name}", {**shown, "params": {**shown["params"], **change}})
         text = is_error(answer, 400, "connector_validation")["error"]
-        assert text.startswith(f'{secret} is "***": write it again, since {next(iter(change))} changes'), text
+        assert text.startswith(f'{secret} is "***", but {next(iter(change))} has changed; enter the secret again'), text
     assert api.get(f"connectors/{name}").json == shown and api.put(f"connectors/{name}", shown).json["rolled_pipelines"] == []
 
 
@@ -87,10 +87,10 @@ def test_put_keeps_a_secret_that_is_sent_back_masked(api):
     is_error(api.put("connectors/kept?wait=99", MQTT), 400, "invalid_parameter")
 
 
-def test_a_connector_in_use_stays(fresh, joined):
-    coordinator = fresh.coordinators[0]
+def test_connector_in_use_cannot_be_deleted(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
     api = coordinator.api
-    worker = joined(coordinator, "w-1")
+    worker = add_worker(coordinator, "w-1")
     assert api.post("connectors", {"name": "mq", "connector_type": "mqtt", "params": {"host": "b1", "password": "secret"}}).status == 201
     source = 'stream Hot = Reading.from(mq, topic: "in/1").where(temperature > 50.0).to(mq, topic: "out/1")\n'
     assert api.post("pipeline-groups", {"name": "user", "pipelines": [{"name": "px", "source": source}]}).status == 201
@@ -105,7 +105,7 @@ def test_a_connector_in_use_stays(fresh, joined):
     assert api.delete("connectors/mq").status == 200
 
 
-def test_a_group_that_names_no_connector_of_the_cluster_is_refused(api):
+def test_group_with_an_unknown_connector_is_rejected(api):
     source = SOURCE + 'stream Out = Reading.from(nowhere, topic: "a")\n'
     answer = api.post("pipeline-groups", {"name": "lost", "pipelines": [{"name": "px", "source": source}]})
     assert is_error(answer, 422, "invalid_vpl")["pipeline"] == "px"

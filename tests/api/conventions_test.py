@@ -1,4 +1,4 @@
-"""Section 1 of docs/api.md: headers, errors, bodies, pages."""
+"""Tests the conventions that all routes share for headers, errors, request bodies and pagination."""
 import gzip
 import json
 import re
@@ -11,7 +11,7 @@ UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a
 LISTS = {"workers": "workers", "pipeline-groups": "pipeline_groups", "connectors": "connectors", "migrations": "migrations"}
 
 
-def test_every_answer_names_request_node_leader_and_index(api):
+def test_every_response_has_request_id_node_leader_and_index_headers(api):
     for path in ("/health", "/nowhere", "workers", "workers/none"):
         headers = api.get(path).headers
         assert UUID.match(headers["x-request-id"])
@@ -26,7 +26,7 @@ def test_a_good_request_id_is_echoed_and_a_bad_one_replaced(api):
         assert UUID.match(api.get("workers", headers={"x-request-id": bad}).headers["x-request-id"])
 
 
-def test_a_write_answers_with_an_index_that_holds_it(api):
+def test_write_response_carries_a_newer_log_index(api):
     before = int(api.get("/health").headers["x-perun-index"])
     answer = api.post("connectors", {"name": "indexed", "connector_type": "console"})
     assert answer.status == 201 and int(answer.headers["x-perun-index"]) > before
@@ -44,7 +44,7 @@ def test_unknown_paths_and_methods(api):
     assert "POST" in answer.headers["allow"]
 
 
-def test_wrong_members_are_refused(api):
+def test_invalid_membership_changes_are_rejected(api):
     is_error(api.post("members", {"node_id": 17, "address": "http://c4:9100"}), 400, "invalid_request")
     is_error(api.post("members", {"address": "c4"}), 400, "invalid_request")
     is_error(api.delete("members/9"), 404, "member_not_found")
@@ -76,7 +76,7 @@ def test_content_types(api):
         assert api.post("validate", source, headers={"content-type": good}).status == 200
 
 
-def test_too_large_too_long(api):
+def test_oversized_body_url_and_headers_are_rejected(api):
     answer = api.post("validate", json.dumps({"source": "x" * (1 << 20)}))
     assert is_error(answer, 413, "body_too_large")["limit_bytes"] == 1 << 20
     is_error(api.get("workers?x=" + "y" * 5000), 414, "url_too_long")
@@ -84,14 +84,14 @@ def test_too_large_too_long(api):
     assert api.get("/health").status == 200
 
 
-def test_unknown_fields_of_what_is_stored_are_refused_and_others_ignored(api):
+def test_unknown_fields_are_rejected_only_in_stored_objects(api):
     is_error(api.post("pipeline-groups", dict(spec("odd"), colour="red")), 422, "invalid_spec")
     is_error(api.post("connectors", {"name": "odd", "connector_type": "console", "colour": 1}), 400, "connector_validation")
     assert api.post("validate", {"source": "stream A = B", "colour": 1}).json["valid"]
 
 
 @pytest.mark.parametrize("path", LISTS)
-def test_pages(api, path):
+def test_pagination_parameters(api, path):
     answer = api.get(path).json
     assert isinstance(answer[LISTS[path]], list)
     assert answer["pagination"] == {"total": answer["total"], "limit": 50, "offset": 0, "has_more": answer["total"] > 50}
@@ -101,8 +101,8 @@ def test_pages(api, path):
         is_error(api.get(f"{path}?{bad}"), 400, "invalid_parameter")
 
 
-def test_pages_are_in_order_and_complete(fresh):
-    api = fresh.coordinators[0].api
+def test_pages_are_in_order_and_complete(fresh_cluster):
+    api = fresh_cluster.coordinators[0].api
     names = [f"c{n}" for n in (3, 1, 5, 2, 4)]
     for name in names:
         assert api.post("connectors", {"name": name, "connector_type": "console"}).status == 201
@@ -114,8 +114,8 @@ def test_pages_are_in_order_and_complete(fresh):
     assert seen == sorted(names)
 
 
-def test_long_answers_are_packed_for_who_takes_that(fresh):
-    api = fresh.coordinators[0].api
+def test_large_responses_are_compressed_if_the_client_accepts_gzip(fresh_cluster):
+    api = fresh_cluster.coordinators[0].api
     for n in range(20):
         assert api.post("connectors", {"name": f"c{n}", "connector_type": "console"}).status == 201
     plain, packed, short = api.get("connectors"), api.get("connectors", headers={"accept-encoding": "deflate, gzip"}), api.get("connectors/c1")
@@ -123,8 +123,8 @@ def test_long_answers_are_packed_for_who_takes_that(fresh):
     assert len(packed.body) < len(plain.body) / 4 and gzip.decompress(packed.body) == plain.body
 
 
-def test_a_page_of_large_objects_ends_early_and_says_where_to_go_on(fresh):
-    api = fresh.coordinators[0].api
+def test_page_of_large_objects_is_shortened_and_reports_its_limit(fresh_cluster):
+    api = fresh_cluster.coordinators[0].api
     source = "stream A = B\n# " + "x" * 60000
     names = [f"g{n}" for n in range(12)]
     for name in names:
@@ -140,7 +140,7 @@ def test_a_page_of_large_objects_ends_early_and_says_where_to_go_on(fresh):
     assert sorted(seen) == sorted(names) and offset > 1000
 
 
-def test_strong_reads_and_their_spelling(api):
+def test_consistency_parameter_is_validated(api):
     assert api.get("workers?consistency=strong").status == 200
     is_error(api.get("workers?consistency=weak"), 400, "invalid_parameter")
 
@@ -150,22 +150,22 @@ def test_encoded_paths(api):
     is_error(api.get("workers/none%20such"), 404, "worker_not_found")
 
 
-def test_waits_are_checked(api):
+def test_wait_parameter_is_validated(api):
     for bad in ("x", "-1", "10", "9.1"):
         is_error(api.post(f"pipeline-groups?wait={bad}", spec(unique("g"))), 400, "invalid_parameter")
 
 
-@pytest.mark.parametrize("path, why", [("events?sinc=5", "sinc is no parameter here (did you mean `since`?)"),
-                                       ("workers?limit=5&stauts=dead", "stauts is no parameter here (did you mean `status`?)"),
-                                       ("events?kinds=x", "kinds is no parameter here (did you mean `kind`?)"),
-                                       ("topology?consistensy=strong", "consistensy is no parameter here (did you mean `consistency`?)"),
-                                       ("members?=1", " is no parameter here")])
-def test_an_unknown_query_parameter_is_refused_with_the_nearest(api, path, why):
+@pytest.mark.parametrize("path, why", [("events?sinc=5", "sinc is not a query parameter of this route (did you mean `since`?)"),
+                                       ("workers?limit=5&stauts=dead", "stauts is not a query parameter of this route (did you mean `status`?)"),
+                                       ("events?kinds=x", "kinds is not a query parameter of this route (did you mean `kind`?)"),
+                                       ("topology?consistensy=strong", "consistensy is not a query parameter of this route (did you mean `consistency`?)"),
+                                       ("members?=1", " is not a query parameter of this route")])
+def test_unknown_query_parameter_is_rejected_with_a_suggestion(api, path, why):
     answer = api.get(path)
     assert (answer.status, answer.json["code"], answer.json["error"]) == (400, "invalid_parameter", why)
 
 
-def test_probes_may_add_what_they_like_and_empty_pairs_are_none(api):
+def test_probe_parameters_and_empty_query_pairs_are_ignored(api):
     assert api.get("/health?t=1").status == 200 and api.get("/metrics?t=1").status == 200 and api.get("workers?&limit=5&").status == 200
 
 

@@ -1,4 +1,4 @@
-"""PUT ?dry_run=true and POST /explain: one answer, and the update does what it says."""
+"""Tests that PUT ?dry_run=true and POST /explain return the same plan, and that the update follows this plan."""
 import pytest
 
 from conftest import SOURCE, is_error, spec
@@ -22,11 +22,11 @@ def settled(api, version):
     return wait_until(group, 60, f"version {version} to run")
 
 
-def test_an_update_does_what_its_dry_run_says(fresh, joined):
-    api = fresh.coordinators[0].api
+def test_update_matches_its_dry_run(fresh_cluster, add_worker):
+    api = fresh_cluster.coordinators[0].api
     for name in "w-1", "w-2":
-        joined(fresh.coordinators[0], name)
-    fresh.add_mqtt_connector(url="mqtt://127.0.0.1:9")
+        add_worker(fresh_cluster.coordinators[0], name)
+    fresh_cluster.add_mqtt_connector(url="mqtt://127.0.0.1:9")
     wanted = spec("g", ["same", "text", "moved", "old"], worker_affinity="w-1")
     plan = dry(api, wanted)
     assert (plan["version"], [p["change"] for p in plan["pipelines"]]) == (1, ["new"] * 4) and api.get("pipeline-groups").json["total"] == 0
@@ -49,33 +49,35 @@ def test_an_update_does_what_its_dry_run_says(fresh, joined):
     assert [name for name in before if name in after and after[name] != before[name]] == ["text", "moved"]
     assert {name: worker for name, (worker, _) in after.items()} == {"same": "w-1", "text": "w-1", "moved": "w-2", "young": "w-1"}
 
-    wanted["dead_letter"] = {"connector": "mq", "topic": "dead"}                       # no line of a pipeline differs
+    # A group setting changes while the pipeline specs stay the same.
+    wanted["dead_letter"] = {"connector": "mq", "topic": "dead"}
     assert [(p["change"], p["restarts"]) for p in dry(api, wanted)["pipelines"]] == [("settings", True)] * 4
     is_error(api.request("PUT", "pipeline-groups/g?dry_run=1", wanted, {"if-match": '"1"'}), 412, "version_mismatch")
 
 
-def test_who_runs_with_an_older_connector_is_taken_along(fresh, joined):
-    api, worker = fresh.coordinators[0].api, joined(fresh.coordinators[0], "w-1")
-    fresh.add_mqtt_connector(url="mqtt://127.0.0.1:9")
+def test_update_restarts_pipelines_that_use_an_outdated_connector(fresh_cluster, add_worker):
+    api, worker = fresh_cluster.coordinators[0].api, add_worker(fresh_cluster.coordinators[0], "w-1")
+    fresh_cluster.add_mqtt_connector(url="mqtt://127.0.0.1:9")
     wanted, start = spec("g", source='stream A = B.from(mq, topic: "in")'), worker._start
     assert api.put("pipeline-groups/g", wanted).status == 201
     settled(api, 1)
     worker._start = lambda a: worker.report(a["pipeline_id"], a["epoch"], "failed", error="no") if "elsewhere" in str(a) else start(a)
     assert api.put("connectors/mq", {"name": "mq", "connector_type": "mqtt", "params": {"url": "mqtt://elsewhere"}}).status == 200
-    wait_until(lambda: api.get("pipeline-groups/g").json["rollout"]["state"] == "rolled_back", 60, "the way back")
-    assert dry(api, wanted)["pipelines"] == [{"name": "px", "change": None}]              # a PUT of the same does nothing
+    wait_until(lambda: api.get("pipeline-groups/g").json["rollout"]["state"] == "rolled_back", 60, "the rollback")
+    # A PUT with an unchanged spec has no effect.
+    assert dry(api, wanted)["pipelines"] == [{"name": "px", "change": None}]
     wanted["pipelines"].append({"name": "py", "source": SOURCE})
     assert [(p["change"], p["restarts"]) for p in dry(api, wanted)["pipelines"]] == [("connector", True), ("new", False)]
 
 
 @pytest.mark.parametrize("query", ["dry_run=yes", "dry_run=", "dry_run", "dry_run=TRUE", "dry_run=true%00", "dry-run=true", "dry_run=false&dry_run=true"])
-def test_what_is_not_understood_deploys_nothing(api, query):
+def test_invalid_dry_run_parameter_deploys_nothing(api, query):
     is_error(api.request("PUT", f"pipeline-groups/never?wait=0&{query}", spec("never")), 400, "invalid_parameter")
     is_error(api.request("POST", "pipeline-groups?dry_run=true", spec("never")), 400, "invalid_parameter")
     assert api.get("pipeline-groups/never").status == 404
 
 
-def test_a_dry_run_is_sent_to_no_leader(trio):
+def test_dry_run_works_without_a_leader(trio):
     survivor = next(c for c in trio.coordinators if c is not trio.wait_leader())
     for other in trio.coordinators:
         if other is not survivor:
@@ -83,8 +85,8 @@ def test_a_dry_run_is_sent_to_no_leader(trio):
     assert survivor.api.request("PUT", "pipeline-groups/g?dry_run=true", spec("g")).json["pipelines"][0]["change"] == "new"
 
 
-def test_a_viewer_cannot_try_passwords_out(keyed):
-    operator, viewer = (Api(keyed.coordinators[0].url, key) for key in ("k-op", "k-view"))
+def test_viewer_cannot_guess_passwords_with_a_dry_run(keyed_cluster):
+    operator, viewer = (Api(keyed_cluster.coordinators[0].url, key) for key in ("k-op", "k-view"))
     assert operator.put("pipeline-groups/g?wait=0", spec("g", source=OWN)).status == 201
     for password, change in ("s3cret", None), ("***", None), ("guess", "program"):
         wanted = spec("g", source=OWN.replace("s3cret", password))
@@ -97,9 +99,9 @@ def test_a_viewer_cannot_try_passwords_out(keyed):
     is_error(viewer.request("PUT", "pipeline-groups/g?dry_run=true", spec("g")), 403, "forbidden")
 
 
-def test_diagnostics_tell_nothing_of_passwords(keyed):
-    operator, viewer = (Api(keyed.coordinators[0].url, key) for key in ("k-op", "k-view"))
-    keyed.add_mqtt_connector(url="mqtt://u:s3cret@127.0.0.1:9")
+def test_diagnostics_do_not_leak_passwords(keyed_cluster):
+    operator, viewer = (Api(keyed_cluster.coordinators[0].url, key) for key in ("k-op", "k-view"))
+    keyed_cluster.add_mqtt_connector(url="mqtt://u:s3cret@127.0.0.1:9")
     circle = 'connector own = mqtt(url: "mqtt://u:{}@127.0.0.1:{}")\nstream A = B.from(mq, topic: "a").to(own, topic: "a")'
     told = [[d["code"] for d in viewer.post("validate", {"source": circle.format(*url)}).json["diagnostics"]] for url in (("s3cret", 9), ("no", 9), ("no", 8))]
     assert told == [["W040"], ["W040"], []]

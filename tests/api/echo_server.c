@@ -1,5 +1,7 @@
-/* A server on common/net for tests that need raw sockets: echoes requests and WebSocket messages. It prints its port and ends on
- * SIGTERM; under AddressSanitizer a leak or a crash then shows in its exit code.
+/* Echo server for tests that exercise common/net through raw sockets. It echoes HTTP requests and WebSocket messages.
+ * The server prints its port at startup and exits on SIGTERM. Under AddressSanitizer, a leak or a memory error results
+ * in a nonzero exit status.
+ *
  * Arguments: [--port N] [--max N] [--closes print] [--cert F --key F [--client-ca F]] */
 #include <stdio.h>
 #include <stdlib.h>
@@ -28,7 +30,7 @@ static void answer(struct http_request *request, unsigned status, struct text bo
     http_respond(request, status, &header, 1, "text/plain", body);
 }
 
-/* Method, target, three headers and the body, one a line. */
+/* Echoes the method, target, path, `q` parameter, selected headers and body of the request as plain text. */
 static void answer_echo(struct http_request *request)
 {
     struct text_builder out = {0};
@@ -116,7 +118,7 @@ static void on_refuse(void *self, struct http_request *request, struct text_buil
 static void on_message(void *self, struct websocket *socket, struct text message)
 {
     (void)self;
-    if (text_is(message, "close 4001")) websocket_close(socket, 4001, "as you wish");
+    if (text_is(message, "close 4001")) websocket_close(socket, 4001, "closed on request");
     else if (websocket_send(socket, message) != 0) websocket_abort(socket);
 }
 
@@ -126,7 +128,7 @@ static void on_socket_close(void *self, struct websocket *socket, unsigned code,
     (void)socket;
     (void)http_status;
     echo->sockets--;
-    if (!echo->prints_closes) return;            /* a pipe that nobody reads would block us */
+    if (!echo->prints_closes) return; /* Printing is optional because the server would block on an unread pipe. */
     printf("closed %u %s\n", code, reason);
     fflush(stdout);
 }

@@ -1,4 +1,4 @@
-"""Standbys (docs/adr/0013) from the workers' side: two real workers and a real broker, under coordinators that a test scripts."""
+"""Tests state replication to a standby (ADR 0013) with real workers, a real broker and scripted coordinators."""
 import json
 import pathlib
 import threading
@@ -19,41 +19,41 @@ PROGRAM = """stream Fives = Reading.from(mq, topic: "in/#")
     .aggregate(first: first(seq), seq: last(seq), sum: sum(seq))
     .to(mq, topic: "out")
 """
-BATCH = 100                              # inputs
+BATCH = 100  # Default number of input events per publish() call.
 
 
 class Managed:
-    """A worker, and the coordinator that it alone listens to."""
+    """A worker with its own scripted coordinator."""
     program = PROGRAM
-    params = {}                          # more of its connector
-    standby = {}                         # more that is said of its standby
+    params = {}  # Additional connector parameters.
+    standby = {}  # Additional fields for the `standby` object of an assignment.
 
     def __init__(self, folder, name, flags=(), prefix=()):
-        self.boss = ScriptedCoordinator()
+        self.coordinator = ScriptedCoordinator()
         self.port = port = free_port()
         self.url = f"http://127.0.0.1:{port}"
-        self.process = Process(name, [*prefix, binary(), "server", "--port", port, "--worker-id", name, "--workdir", folder, "--coordinator", self.boss.url,
+        self.process = Process(name, [*prefix, binary(), "server", "--port", port, "--worker-id", name, "--workdir", folder, "--coordinator", self.coordinator.url,
                                       "--ping-interval-ms", "100", *PATIENT, *flags], folder)
         self.process.start()
-        self.boss.wait("Identify")
+        self.coordinator.wait("Identify")
         self.index = 1
 
     def assign(self, pipeline, epoch, broker, **more):
         self.index += 1
         connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(broker.port), **LOGINS.get(kind(), {}), **self.params}}
-        self.boss.send({"type": "Assign", "index": self.index, "assignment": assignment(pipeline, epoch, self.program, connectors=[connector], **more)})
+        self.coordinator.send({"type": "Assign", "index": self.index, "assignment": assignment(pipeline, epoch, self.program, connectors=[connector], **more)})
 
     def run(self, pipeline, epoch, broker):
         self.assign(pipeline, epoch, broker)
-        self.boss.wait("Report", pipeline_id=pipeline, epoch=epoch, state="running")
+        self.coordinator.wait("Report", pipeline_id=pipeline, epoch=epoch, state="running")
 
     def stop(self):
         self.process.stop()
-        self.boss.close()
+        self.coordinator.close()
 
 
 class Line(Sink):
-    """One source, one sink. `results` has every output as it came."""
+    """Publishes inputs and collects outputs. `results` lists all outputs in arrival order, including duplicates."""
 
     def __init__(self, port):
         self.sent, self.results = 0, []
@@ -70,8 +70,9 @@ class Line(Sink):
             self.client.publish("in/a", json.dumps({"seq": self.sent}), qos=1)
 
     def check(self):
-        """Each result once or more, the first time in order, and not one that an engine which never died would not have given."""
-        assert self.wait_distinct(self.sent // 5), f"{self.distinct()} results of {self.sent} inputs"
+        """Assert that the outputs, ignoring duplicates, equal those of an uninterrupted run and are in the same
+        order."""
+        assert self.wait_distinct(self.sent // 5), f"received only {self.distinct()} results for {self.sent} inputs"
         distinct = list(dict.fromkeys(self.results))
         assert distinct == [(i - 4, i, 5 * i - 10) for i in range(5, self.sent + 1, 5)], distinct
 
@@ -89,24 +90,25 @@ def world(tmp_path):
     broker.stop()
 
 
-def name_standby(pipeline, broker, runs, follows, epoch, url=None):
-    follows.assign(pipeline, epoch + 1, broker, hold=True, follow=True)
-    follows.boss.wait("Report", pipeline_id=pipeline, epoch=epoch + 1, state="prepared")
-    url = f"{url or follows.url}/api/v1/pipelines/{pipeline}/standby?epoch={epoch}&for={epoch + 1}"
-    runs.assign(pipeline, epoch, broker, standby={"epoch": epoch + 1, "url": url, **runs.standby})
+def name_standby(pipeline, broker, primary, standby, epoch, url=None):
+    standby.assign(pipeline, epoch + 1, broker, hold=True, follow=True)
+    standby.coordinator.wait("Report", pipeline_id=pipeline, epoch=epoch + 1, state="prepared")
+    url = f"{url or standby.url}/api/v1/pipelines/{pipeline}/standby?epoch={epoch}&for={epoch + 1}"
+    primary.assign(pipeline, epoch, broker, standby={"epoch": epoch + 1, "url": url, **primary.standby})
 
 
-def follow(pipeline, broker, runs, follows, epoch, url=None):
-    """`follows` becomes the standby of what `runs` at `epoch`; it is reached at `url`, if that is another one than its own."""
-    name_standby(pipeline, broker, runs, follows, epoch, url)
-    runs.boss.wait("Report", pipeline_id=pipeline, epoch=epoch, standby=epoch + 1)
+def follow(pipeline, broker, primary, standby, epoch, url=None):
+    """Attach `standby` to the pipeline that `primary` runs at `epoch`, and wait until it is in sync. `url` overrides
+    the address of the standby."""
+    name_standby(pipeline, broker, primary, standby, epoch, url)
+    primary.coordinator.wait("Report", pipeline_id=pipeline, epoch=epoch, standby=epoch + 1)
 
 
-def test_a_standby_goes_on_with_what_was_remembered(world):
+def test_standby_takes_over_without_losing_state(world):
     broker, (one, two), line = world
     pipeline = str(uuid.uuid4())
     one.run(pipeline, 1, broker)
-    line.publish(BATCH + 3)                                       # three are in an open window
+    line.publish(BATCH + 3)  # Leave three events in an open window.
     follow(pipeline, broker, one, two, 1)
     line.publish()
     line.publish()
@@ -124,34 +126,35 @@ def running_pair(broker, workers):
 
 
 @pytest.mark.parametrize("end", ["kill", "freeze"])
-def test_without_its_standby_nothing_leaves_until_a_coordinator_knows(world, end):
+def test_outputs_are_deferred_until_a_coordinator_confirms_the_standby_loss(world, end):
     broker, (one, two), line = world
     pipeline = running_pair(broker, (one, two))
     line.publish()
     line.check()
     getattr(two.process, end)()
     line.publish()
-    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
-    assert max(line.seen("out")) == BATCH                          # the pipeline might have been given to that standby
+    one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
+    assert max(line.seen("out")) == BATCH  # Outputs are deferred because the standby might have been promoted.
     one.assign(pipeline, 1, broker)
     line.check()
 
 
-def test_inputs_that_come_again_do_not_wait_for_a_standby_that_was_told_nothing(world):
-    """Their acknowledgements were held when the connection ended. The standby knows them all: no answer of it would let them go."""
+def test_redelivered_inputs_do_not_wait_for_a_standby_ack(world):
+    """The broker connection drops while acks are deferred. The standby already has the redelivered inputs, so it will
+    send no further ack that could release them."""
     broker, (one, two), line = world
     bridge = Bridge(broker.port).open()
     one.program = two.program = PROGRAM.replace("window(5)", "window(50)")
     pipeline = running_pair(bridge, (one, two))
     two.process.freeze()
-    line.publish(40)                                              # no result, and more than the broker has under way
+    line.publish(40)  # Enough to fill the broker's in-flight limit, but too few to close the window.
     api = Api(one.url, prefix="/api/v1/pipelines/")
     wait_until(lambda: api.get(f"{pipeline}/metrics").json["events_processed"] >= 20, 20, "the broker to wait for acknowledgements")
-    since = len(one.boss.received)                                # a slow first connection has made it say so before
+    since = len(one.coordinator.received)  # Skip earlier `starting` reports, which a slow first connection can cause.
     bridge.cut()
     bridge.open()
     two.process.thaw()
-    one.boss.wait("Report", since=since, pipeline_id=pipeline, epoch=1, state="starting")
+    one.coordinator.wait("Report", since=since, pipeline_id=pipeline, epoch=1, state="starting")
     url = f"{two.url}/api/v1/pipelines/{pipeline}/standby?epoch=1&for=2"
     one.assign(pipeline, 1, bridge, standby={"epoch": 2, "url": url})
     line.publish(200)
@@ -159,10 +162,10 @@ def test_inputs_that_come_again_do_not_wait_for_a_standby_that_was_told_nothing(
     bridge.cut()
 
 
-def test_without_any_coordinator_it_goes_on_alone(world):
+def test_primary_continues_without_standby_when_no_coordinator_is_reachable(world):
     broker, (one, two), line = world
     running_pair(broker, (one, two))
-    one.boss.leave()
+    one.coordinator.disconnect()
     one.process.wait_line("agent_unreachable")
     two.process.kill()
     line.publish()
@@ -170,31 +173,31 @@ def test_without_any_coordinator_it_goes_on_alone(world):
     line.check()
 
 
-def test_coordinators_that_come_back_hear_that_their_standby_is_none(world):
-    """They still count on it, and say so; its copy is of the time before they left, and would be given the pipeline."""
+def test_standby_loss_is_reported_when_the_coordinators_return(world):
+    """The coordinators still assign the old standby. Without the report, they could promote it with stale state."""
     broker, (one, two), line = world
     pipeline = running_pair(broker, (one, two))
-    one.boss.leave()
+    one.coordinator.disconnect()
     one.process.wait_line("agent_unreachable")
     two.process.freeze()
     line.publish()
     one.process.wait_line("standby_missed")
     two.process.thaw()
-    one.boss.come_back()
-    one.boss.wait_sessions(2)
-    since = len(one.boss.received)
+    one.coordinator.listen_again()
+    one.coordinator.wait_sessions(2)
+    since = len(one.coordinator.received)
     url = f"{two.url}/api/v1/pipelines/{pipeline}/standby?epoch=1&for=2"
     one.assign(pipeline, 1, broker, standby={"epoch": 2, "url": url})
-    one.boss.leave()
-    one.boss.come_back()
-    one.boss.wait_sessions(3)
-    known = [r for m in one.boss.received[since:] if m["type"] == "Identify" for r in m["running"]]
+    one.coordinator.disconnect()
+    one.coordinator.listen_again()
+    one.coordinator.wait_sessions(3)
+    known = [r for m in one.coordinator.received[since:] if m["type"] == "Identify" for r in m["running"]]
     assert [r.get("standby_lost") for r in known] == [2]
     line.publish()
     line.check()
 
 
-def test_who_wakes_up_after_its_standby_took_over_says_nothing(world):
+def test_primary_that_resumes_after_a_takeover_publishes_no_stale_output(world):
     broker, (one, two), line = world
     pipeline = running_pair(broker, (one, two))
     line.publish()
@@ -203,18 +206,20 @@ def test_who_wakes_up_after_its_standby_took_over_says_nothing(world):
     line.publish()
     two.run(pipeline, 2, broker)
     one.process.thaw()
-    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, state="starting")          # it asks whether the pipeline is still its own
+    # With this report, the old primary checks whether it still owns the pipeline.
+    one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, state="starting")
     line.publish()
     line.check()
 
 
-def test_who_connects_after_its_standby_took_over_writes_nothing(world):
-    """It was allowed to connect before, and has results that it has not seen arrive."""
+def test_primary_that_reconnects_after_a_takeover_publishes_nothing(world):
+    """The primary got permission to reconnect before the takeover, and it still has unacknowledged outputs."""
     broker, (one, two), line = world
     bridge, pipeline = Bridge(broker.port).open(), str(uuid.uuid4())
     one.run(pipeline, 1, bridge)
     follow(pipeline, broker, one, two, 1)
-    is_deaf = not broker.sends_one_at_a_time             # else the next input waits for an acknowledgement
+    # A broker that sends one message at a time needs the input acks, so start dropping only at the first output.
+    is_deaf = not broker.sends_one_at_a_time
 
     def lose(data):
         nonlocal is_deaf
@@ -222,22 +227,22 @@ def test_who_connects_after_its_standby_took_over_writes_nothing(world):
         return b"" if is_deaf else data
     bridge.forth = lose
     line.publish(10)
-    wait_until(lambda: series(one, "mqtt_inflight_messages") == [1 if broker.sends_one_at_a_time else 2], 20, "results to be under way")
-    since = len(one.boss.received)                       # a broker without MQTT 5 has made it say so before
+    wait_until(lambda: series(one, "mqtt_inflight_messages") == [1 if broker.sends_one_at_a_time else 2], 20, "outputs to be in flight")
+    since = len(one.coordinator.received)  # Skip earlier `starting` reports, which a broker without MQTT 5 causes.
     bridge.cut()
-    one.boss.wait("Report", since=since, pipeline_id=pipeline, epoch=1, state="starting")
+    one.coordinator.wait("Report", since=since, pipeline_id=pipeline, epoch=1, state="starting")
     one.assign(pipeline, 1, bridge, standby={"epoch": 2, "url": two.url})
     two.run(pipeline, 2, broker)
     line.check()
     written = []
     bridge.forth = lambda data: written.append(data) or data
     bridge.open()
-    wait_until(lambda: series(one, "mqtt_connected") == [1], 20, "it to have subscribed")
+    wait_until(lambda: series(one, "mqtt_connected") == [1], 20, "the old primary to subscribe")
     assert b"Fives" not in b"".join(written)
     bridge.cut()
 
 
-def test_what_was_injected_is_answered_when_the_standby_has_it(world):
+def test_injected_event_is_replicated_before_the_response(world):
     broker, (one, two), line = world
     pipeline = running_pair(broker, (one, two))
     api = Api(one.url)
@@ -256,7 +261,7 @@ def series(worker, name):
     return [float(line.rsplit(" ", 1)[1]) for line in lines if line.startswith(f"perun_pipeline_{name}{{")]
 
 
-def test_what_lives_twice_shows_in_the_metrics(world):
+def test_replication_metrics(world):
     broker, (one, two), line = world
     pipeline = running_pair(broker, (one, two))
     line.publish(BATCH + 3)
@@ -265,11 +270,11 @@ def test_what_lives_twice_shows_in_the_metrics(world):
     assert series(one, "standby_in_sync") == [1] and series(one, "state_lost_total") == series(one, "state_diverged_total") == [0]
     assert series(one, "standby_ack_seconds_count")[0] > 0 and series(one, "log_bytes_total")[0] > BATCH * len('{"seq": 1}')
     two.process.kill()
-    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
+    one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
     assert series(one, "standby_in_sync") == [0]
 
 
-def test_the_link_is_encrypted_if_the_api_of_the_standby_is(world, tmp_path):
+def test_replication_uses_tls_if_the_standby_api_does(world, tmp_path):
     broker, workers, line = world
     authority(tmp_path)
     one = Managed(tmp_path, "w-3", ["--tls-ca-cert", tmp_path / "ca.crt"])
@@ -286,8 +291,8 @@ def test_the_link_is_encrypted_if_the_api_of_the_standby_is(world, tmp_path):
     line.check()
 
 
-def test_a_large_state_is_on_the_disk_of_the_standby_before_that_answers(world, tmp_path):
-    """It is read and written by another thread."""
+def test_standby_writes_a_large_snapshot_to_disk_before_acknowledging(world, tmp_path):
+    """Large snapshots are loaded and written by a separate thread."""
     broker, workers, line = world
     one, two = workers[0], Managed(tmp_path, "w-3", ["--state-dir", tmp_path / "state"])
     workers.append(two)
@@ -312,9 +317,10 @@ def test_a_large_state_is_on_the_disk_of_the_standby_before_that_answers(world, 
     line.check()
 
 
-# ---- the fence ---------------------------------------------------------------------------------------------------------------
+# Fencing a standby through the broker.
 def fenced_pair(broker, one, two, line, url=None):
-    """Results that went by both show that the standby knows of the fence."""
+    """Start a primary and a standby with fencing enabled. Two replicated batches ensure that the standby has received
+    the fencing setting."""
     one.standby, pipeline = {"fence": True}, str(uuid.uuid4())
     one.run(pipeline, 1, broker)
     follow(pipeline, broker, one, two, 1, url)
@@ -324,18 +330,18 @@ def fenced_pair(broker, one, two, line, url=None):
     return pipeline
 
 
-def test_behind_its_fence_it_goes_on_without_the_word_of_a_coordinator(world):
+def test_primary_fences_the_standby_and_continues_without_coordinator_approval(world):
     broker, (one, two), line = world
     pipeline = fenced_pair(broker, one, two, line)
     two.process.kill()
     line.publish(BATCH - 3)
     line.check()
     one.process.wait_line(" standby_fenced ")
-    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
+    one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
 
 
-@pytest.mark.parametrize("is_restarted", [False, True], ids=["from its memory", "from its disk"])
-def test_a_standby_that_finds_a_fence_says_so_and_publishes_nothing(world, tmp_path, is_restarted):
+@pytest.mark.parametrize("is_restarted", [False, True], ids=["from memory", "from disk"])
+def test_fenced_standby_reports_stale_and_publishes_nothing(world, tmp_path, is_restarted):
     broker, workers, line = world
     workers.append(Managed(tmp_path, "w-3", ["--state-dir", tmp_path / "state"]))
     one, two, link = workers[0], workers[2], Bridge(workers[2].port).open()
@@ -350,8 +356,8 @@ def test_a_standby_that_finds_a_fence_says_so_and_publishes_nothing(world, tmp_p
         workers.append(two := Managed(tmp_path, "w-3", ["--state-dir", tmp_path / "state"]))
     epoch, origin = (3, {"origin": {"epoch": 2, "has_state": True}}) if is_restarted else (2, {})
     two.assign(pipeline, epoch, broker, **origin)
-    two.boss.wait("Report", pipeline_id=pipeline, epoch=epoch, state="stale")
-    assert "its fence is at the broker" in two.process.wait_line(" standby_stale ")
+    two.coordinator.wait("Report", pipeline_id=pipeline, epoch=epoch, state="stale")
+    assert "the previous primary set a fence at the broker" in two.process.wait_line(" standby_stale ")
     assert series(two, "events_out_total") == [0] and list((tmp_path / "state").glob("*.journal")) == []
     one.process.thaw()
     one.assign(pipeline, 4, broker, origin={"epoch": 1, "has_state": True})
@@ -373,70 +379,71 @@ def test_after_a_broker_restart_the_standby_finds_only_a_real_fence(world, is_fe
     broker.restart()
     two.assign(pipeline, 2, broker)
     if is_fenced:
-        assert "its fence is at the broker" in two.process.wait_line(" standby_stale ")
+        assert "the previous primary set a fence at the broker" in two.process.wait_line(" standby_stale ")
     else:
-        two.boss.wait("Report", pipeline_id=pipeline, epoch=2, state="running")
+        two.coordinator.wait("Report", pipeline_id=pipeline, epoch=2, state="running")
         line.publish(2)
         line.check()
         link.cut()
 
 
 @pytest.mark.parametrize("is_fetched", [False, True])
-def test_the_source_of_an_interrupted_move_resumes_from_its_journal(world, tmp_path, is_fetched):
+def test_source_of_an_interrupted_migration_resumes_from_its_journal(world, tmp_path, is_fetched):
     broker, workers, line = world
     pipeline, target, flags = str(uuid.uuid4()), workers[0], ["--state-dir", tmp_path / "state"]
     workers.append(source := Managed(tmp_path, "w-3", flags))
     source.run(pipeline, 1, broker)
     line.publish(BATCH + 3)
     line.check()
-    source.boss.send({"type": "Revoke", "index": 9, "pipeline_id": pipeline, "epoch": 1})
-    source.boss.wait("Report", pipeline_id=pipeline, epoch=1, state="stopped")
+    source.coordinator.send({"type": "Revoke", "index": 9, "pipeline_id": pipeline, "epoch": 1})
+    source.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, state="stopped")
     url = f"{source.url}/api/v1/pipelines/{pipeline}/state?epoch=1&for=2"
     if not is_fetched:
         source.process.terminate()
     target.assign(pipeline, 2, broker, origin={"epoch": 1, "has_state": True, "url": url, "on_other_disk": True})
-    target.boss.wait("Report", pipeline_id=pipeline, epoch=2, state="running" if is_fetched else "stale")
+    target.coordinator.wait("Report", pipeline_id=pipeline, epoch=2, state="running" if is_fetched else "stale")
     target.process.kill()
     source.process.stop()
     workers.append(source := Managed(tmp_path, "w-3", flags))
     source.assign(pipeline, 3, broker, origin={"epoch": 1, "has_state": True})
     if is_fetched:
-        assert "interrupted move" in source.process.wait_line(" state_lost ")
+        assert "interrupted migration" in source.process.wait_line(" state_lost ")
     else:
         line.publish(2)
         line.check()
 
 
-def test_a_standby_that_takes_over_from_who_lives_gives_no_cause_for_a_fence(world):
-    """Its way to the broker is slow: the other one would be there first."""
+def test_takeover_from_a_live_primary_does_not_trigger_fencing(world):
+    """The standby has a slow broker connection, so a fence from the primary would reach the broker first."""
     broker, (one, two), line = world
     slow, is_open = Bridge(broker.port).open(), threading.Event()
     slow.forth = lambda data: is_open.wait() and data
     two.params = {"port": str(slow.port)}
     pipeline = fenced_pair(broker, one, two, line)
     two.assign(pipeline, 2, broker)
-    wait_until(lambda: slow.pairs, 20, "the standby to dial")
+    wait_until(lambda: slow.pairs, 20, "the standby to connect")
     line.publish(BATCH - 3)
     is_open.set()
-    two.boss.wait("Report", pipeline_id=pipeline, epoch=2, state="running")
+    two.coordinator.wait("Report", pipeline_id=pipeline, epoch=2, state="running")
     line.check()
     assert [said for said in one.process.lines if " standby_fenced " in said] == []
     slow.cut()
 
 
-@pytest.mark.parametrize("lack, remedy", [("version", "a broker and a connector of MQTT 5"), ("right", "let the pipeline subscribe to $perun/alone/+"),
-                                          ("session", "neither clean nor another client")])
-def test_without_a_fence_it_waits_for_a_coordinator_and_says_what_to_do(world, lack, remedy):
+@pytest.mark.parametrize("lack, remedy", [("version", "use MQTT 5 for the broker and the connector"), ("permission", "allow the pipeline to subscribe to $perun/alone/+"),
+                                          ("session", "remove the clean and client parameters")])
+def test_primary_that_cannot_fence_logs_the_fix_and_waits_for_a_coordinator(world, lack, remedy):
     broker, (one, two), line = world
     bridge = Bridge(broker.port).open()
-    one.params = two.params = {"version": {"version": "3.1.1"}, "session": {"clean": "true"}, "right": {}}[lack]
-    if lack == "right":
-        bridge.back = lambda data: data.replace(b"\x90\4\3\xeb\0\0", b"\x90\4\3\xeb\0\x87")          # SUBACK: not authorized
+    one.params = two.params = {"version": {"version": "3.1.1"}, "session": {"clean": "true"}, "permission": {}}[lack]
+    if lack == "permission":
+        # Change the SUBACK reason code to "not authorized".
+        bridge.back = lambda data: data.replace(b"\x90\4\3\xeb\0\0", b"\x90\4\3\xeb\0\x87")
     pipeline = fenced_pair(bridge, one, two, line)
     assert remedy in one.process.wait_line(" fence_refused ")
     two.process.kill()
     line.publish(BATCH - 3)
-    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
+    one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
     assert max(line.seen("out")) == 2 * BATCH
     one.assign(pipeline, 1, bridge)
     line.check()
@@ -444,10 +451,10 @@ def test_without_a_fence_it_waits_for_a_coordinator_and_says_what_to_do(world, l
     bridge.cut()
 
 
-# ---- bad input ---------------------------------------------------------------------------------------------------------------
+# Corrupt replication streams and disk failures.
 @pytest.fixture
 def tampered(world):
-    """A pipeline that runs, and a way to its standby on which bytes can be changed."""
+    """A running pipeline, and a proxy through which a test can modify the traffic to its standby."""
     broker, (one, two), _ = world
     link, pipeline = Bridge(two.port).open(), str(uuid.uuid4())
     one.run(pipeline, 1, broker)
@@ -455,18 +462,18 @@ def tampered(world):
     link.cut()
 
 
-def test_a_standby_of_another_version_is_none_and_the_pipeline_goes_on(world, tampered):
+def test_pipeline_keeps_running_when_the_standby_has_an_incompatible_version(world, tampered):
     (broker, (one, two), line), (pipeline, link, url) = world, tampered
     link.forth = lambda data: data.replace(b"perun-standby-", b"perun-standby-0")
     name_standby(pipeline, broker, one, two, 1, url)
     said = one.process.wait_line(" standby_refused ")
-    assert "give all workers one version" in said and "the workers are of different versions" in said
+    assert "run the same version on all workers" in said and "the workers run incompatible versions" in said
     line.publish()
     line.check()
     assert series(one, "standby_in_sync") == [0]
 
 
-def test_half_a_record_counts_for_nothing(world, tampered):
+def test_truncated_record_is_discarded(world, tampered):
     (broker, (one, two), line), (pipeline, link, url) = world, tampered
     follow(pipeline, broker, one, two, 1, url)
     line.publish(BATCH + 4)
@@ -479,8 +486,8 @@ def test_half_a_record_counts_for_nothing(world, tampered):
         return data[:data.index(last) + 5] if last in data else data
     link.forth = half
     line.publish(1)
-    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
-    assert "nothing is to be done" in two.process.wait_line(" standby_cut ")
+    one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
+    assert "no action is needed" in two.process.wait_line(" standby_cut ")
     assert max(line.seen("out")) == BATCH
     one.process.kill()
     two.run(pipeline, 2, broker)
@@ -488,8 +495,8 @@ def test_half_a_record_counts_for_nothing(world, tampered):
     line.check()
 
 
-@pytest.mark.parametrize("lie, cause", [("state", "it has come to other results"), ("answer", "it answers what it was not told")])
-def test_a_standby_that_lies_about_its_state_is_given_up(world, tampered, lie, cause):
+@pytest.mark.parametrize("lie, cause", [("state", "the standby's outputs differ from the primary's"), ("ack", "the standby sent an invalid acknowledgement")])
+def test_diverged_standby_is_dropped(world, tampered, lie, cause):
     (broker, (one, two), line), (pipeline, link, url) = world, tampered
     follow(pipeline, broker, one, two, 1, url)
     if lie == "state":
@@ -498,26 +505,26 @@ def test_a_standby_that_lies_about_its_state_is_given_up(world, tampered, lie, c
         link.back = lambda data: b"\x7f" * len(data)
     line.publish()
     said = one.process.wait_line(" standby_diverged ")
-    assert cause in said and "a new copy is made" in said
-    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
+    assert cause in said and "is being resynchronized" in said
+    one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
     assert series(one, "state_diverged_total") == [1]
-    if lie == "answer":
+    if lie == "ack":
         one.assign(pipeline, 1, broker)
         line.check()
-    else:                                                          # the coordinators were faster: that is not kept quiet either
+    else:  # If the coordinators promote the diverged standby first, it must report the state loss.
         two.assign(pipeline, 2, broker)
-        two.boss.wait("Report", pipeline_id=pipeline, epoch=2, state_lost="its standby had come to other results")
+        two.coordinator.wait("Report", pipeline_id=pipeline, epoch=2, state_lost="the standby had diverged from the primary")
 
 
-def test_a_disk_that_is_asked_for_and_missing_is_told(world):
+def test_missing_state_directory_is_logged(world):
     broker, (one, _), line = world
     pipeline = str(uuid.uuid4())
     one.assign(pipeline, 1, broker, state_disk="sync")
-    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, state="running")
+    one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, state="running")
     assert "start it with --state-dir" in one.process.wait_line(" state_no_disk ")
 
 
-def test_a_full_disk_stops_nothing_and_is_told(world, tmp_path):
+def test_full_disk_is_logged_and_does_not_stop_the_pipeline(world, tmp_path):
     broker, workers, line = world
     disk = tmp_path / "small"
     one = Managed(tmp_path, "w-3", ["--state-dir", disk / "state"], on_small_disk(disk))
@@ -531,20 +538,21 @@ def test_a_full_disk_stops_nothing_and_is_told(world, tmp_path):
             ballast.write(bytes(1 << 20))
     line.publish(3 * BATCH)
     said = one.process.wait_line(" journal_failed ")
-    assert "No space left on device" in said and "make room there" in said
+    assert "No space left on device" in said and "free disk space" in said
     line.check()
-    assert list((inside / "state").glob("*.journal")) == []        # it would be a state of the past
+    # The journal is removed because it would restore outdated state.
+    assert list((inside / "state").glob("*.journal")) == []
 
 
-def test_a_standby_that_is_kept_off_the_disk_leaves_no_journal_of_the_one_before(world, tmp_path):
-    """The one before has not stopped: the order for the next one has overtaken that."""
+def test_standby_with_disk_off_removes_the_previous_journal(world, tmp_path):
+    """The new assignment arrives while the previous standby instance is still running."""
     broker, workers, _ = world
     workers.append(Managed(tmp_path, "w-3", ["--state-dir", tmp_path / "state"]))
     one, two = workers[0], workers[2]
     pipeline = running_pair(broker, (one, two))
     assert len(list((tmp_path / "state").glob("*.journal"))) == 1
     two.assign(pipeline, 3, broker, hold=True, follow=True, state_disk="off")
-    two.boss.wait("Report", pipeline_id=pipeline, epoch=3, state="prepared")
+    two.coordinator.wait("Report", pipeline_id=pipeline, epoch=3, state="prepared")
     one.assign(pipeline, 1, broker, standby={"epoch": 3, "url": f"{two.url}/api/v1/pipelines/{pipeline}/standby?epoch=1&for=3"})
-    one.boss.wait("Report", pipeline_id=pipeline, epoch=1, standby=3)
+    one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby=3)
     assert list((tmp_path / "state").glob("*.journal")) == []

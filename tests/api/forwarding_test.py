@@ -1,4 +1,4 @@
-"""Section 1.2 of docs/api.md: any coordinator takes any request, whoever leads and whoever dies."""
+"""Tests that every coordinator accepts every request, including during leader changes and coordinator failures."""
 import signal
 import time
 
@@ -15,19 +15,20 @@ def parts(cluster):
 
 
 def timeouts(coordinator):
-    """How many writes that it sent on to a leader waited for an answer until their time was over."""
+    """Return the number of requests that this coordinator forwarded to a leader and that timed out."""
     lines = coordinator.api.get("/metrics").body.decode().splitlines()
     return next(float(line.split()[-1]) for line in lines if line.startswith('perun_cluster_forwarded_requests_total{result="timeout"}'))
 
 
 def write(coordinator, body, **more):
-    """The answer to a connector once somebody leads: 421 says that nobody did within 3 s, and that nothing was done."""
+    """Create a connector and return the response. Retry on 421, which means that no leader was elected within 3 s and
+    the request had no effect."""
     return wait_until(lambda: (lambda a: a if a.status != 421 else None)(coordinator.api.post("connectors", body, **more)), 30, "a leader")
 
 
-def test_a_write_on_a_follower_is_done_by_the_leader_and_visible_where_it_was_sent(steady, joined):
-    leader, (follower, other) = parts(steady)
-    joined(follower, "w-1")
+def test_follower_forwards_a_write_and_then_serves_its_result(stable_trio, add_worker):
+    leader, (follower, other) = parts(stable_trio)
+    add_worker(follower, "w-1")
     answer = follower.api.post("pipeline-groups", spec("grp"), headers={"x-request-id": "r-5"})
     assert answer.status == 201 and answer.json["status"] == "running"
     assert (answer.headers["x-perun-node"], answer.headers["x-perun-leader"]) == (str(leader.id),) * 2
@@ -50,16 +51,16 @@ def test_key_and_json_are_checked_before_anything_is_forwarded(trio):
     assert answer.headers["x-perun-node"] == str(follower.id)
 
 
-def test_a_worker_of_a_follower_is_driven_by_it_and_lost_by_it(steady, joined):
-    leader, (follower, other) = parts(steady)
-    first, second = joined(follower, "w-1"), None
+def test_follower_manages_its_workers_and_detects_their_loss(stable_trio, add_worker):
+    leader, (follower, other) = parts(stable_trio)
+    first, second = add_worker(follower, "w-1"), None
     assert leader.api.post("pipeline-groups", spec("grp")).json["status"] == "running"
-    second = joined(other, "w-2")
+    second = add_worker(other, "w-2")
     wait_status(leader.api, "w-2", "ready")
     shown = leader.api.get("workers/w-1").json
     assert shown["coordinator"] == follower.id and follower.api.get("/health").json["ws_connections"] == 1
     first.send({"type": "Heartbeat", "events_processed": 77, "pipelines_running": 1})
-    wait_until(lambda: other.api.get("workers/w-1").json["events_processed"] == 77, 5, "counters told to the others")
+    wait_until(lambda: other.api.get("workers/w-1").json["events_processed"] == 77, 5, "the counters to reach the other coordinator")
     first.abort()
     assert second.wait("Assign")["assignment"]["epoch"] == 2
     wait_status(leader.api, "w-1", "unhealthy")
@@ -67,9 +68,9 @@ def test_a_worker_of_a_follower_is_driven_by_it_and_lost_by_it(steady, joined):
     leader.process.wait_line("triggering failover")
 
 
-def test_the_death_of_the_leader_is_short_and_its_workers_are_not_lost(steady, joined):
-    leader, (follower, other) = parts(steady)
-    joined(leader, "w-1", incarnation=5)
+def test_leader_crash_recovers_quickly_without_losing_workers(stable_trio, add_worker):
+    leader, (follower, other) = parts(stable_trio)
+    add_worker(leader, "w-1", incarnation=5)
     group = leader.api.post("pipeline-groups", spec("grp")).json
     wait_until(lambda: follower.api.get("pipeline-groups/grp").status == 200 and follower.api.get("pipeline-groups/grp").json["status"] == "running")
     leader.kill()
@@ -78,20 +79,20 @@ def test_the_death_of_the_leader_is_short_and_its_workers_are_not_lost(steady, j
         is_error(answer, 503, "outcome_unknown")
         answer = write(follower, {"name": "after", "connector_type": "console"})
     assert answer.status in (200, 201) and not timeouts(follower)
-    joined(other, "w-1", incarnation=5)
-    wait_until(lambda: follower.api.get("workers/w-1").json["coordinator"] == other.id, 5, "w-1 at its new home")
+    add_worker(other, "w-1", incarnation=5)
+    wait_until(lambda: follower.api.get("workers/w-1").json["coordinator"] == other.id, 5, "w-1 to register with the other coordinator")
     shown = follower.api.get("pipeline-groups/grp").json
     assert shown["placements"] == group["placements"]
     assert "worker_lost" not in [e["kind"] for e in follower.api.get("events?limit=1000").json["events"]]
     leader.start()
-    steady.wait_leader()
-    wait_until(lambda: leader.api.get("pipeline-groups/grp").json == shown, 5, "the returned one has caught up")
+    stable_trio.wait_leader()
+    wait_until(lambda: leader.api.get("pipeline-groups/grp").json == shown, 5, "the restarted coordinator to catch up")
 
 
-def test_workers_of_a_dead_coordinator_that_appear_nowhere_are_lost(steady, joined):
-    _, (follower, other) = parts(steady)
-    joined(follower, "w-1")
-    second = joined(other, "w-2")
+def test_workers_of_a_dead_coordinator_are_lost_unless_they_reconnect(stable_trio, add_worker):
+    _, (follower, other) = parts(stable_trio)
+    add_worker(follower, "w-1")
+    second = add_worker(other, "w-2")
     assert other.api.post("pipeline-groups", spec("grp", worker_affinity="w-1")).json["placements"][0]["worker_id"] == "w-1"
     follower.kill()
     assert second.wait("Assign", timeout=12)["assignment"]["epoch"] == 2
@@ -99,11 +100,11 @@ def test_workers_of_a_dead_coordinator_that_appear_nowhere_are_lost(steady, join
     assert other.api.get("workers/w-1").json["status_reason"] == "coordinator_gone"
 
 
-def test_without_a_majority_reads_go_on_and_writes_say_so_in_time(trio):
+def test_without_quorum_reads_succeed_and_writes_fail_promptly(trio):
     leader, (follower, other) = parts(trio)
-    other.kill()                         # first: else the two would elect one of them
+    other.kill()  # Kill the follower first, or the two followers would elect a new leader.
     leader.kill()
-    wait_until(lambda: follower.api.get("/raft/metrics").json["current_leader"] is None, 5, "no leader")
+    wait_until(lambda: follower.api.get("/raft/metrics").json["current_leader"] is None, 5, "the follower to report no leader")
     began = time.monotonic()
     answer = follower.api.post("connectors", {"name": "never", "connector_type": "console"})
     is_error(answer, 421, "not_leader")
@@ -118,11 +119,11 @@ def test_without_a_majority_reads_go_on_and_writes_say_so_in_time(trio):
     assert write(follower, {"name": "soon", "connector_type": "console"}).status == 201
 
 
-def test_leadership_is_handed_over_on_request_and_on_sigterm(steady):
-    leader, (follower, other) = parts(steady)
+def test_leadership_is_handed_over_on_request_and_on_sigterm(stable_trio):
+    leader, (follower, other) = parts(stable_trio)
     answer = other.api.post("leader", {"node_id": follower.id})
     assert answer.status == 200 and answer.json["leader_id"] == follower.id
-    wait_until(lambda: steady.leader() is follower, 5, "the one that was asked for")
+    wait_until(lambda: stable_trio.leader() is follower, 5, "the requested coordinator to become leader")
     assert follower.process.terminate() == 0
     assert leader.api.post("connectors", {"name": "quick", "connector_type": "console"}).status == 201
     assert not timeouts(leader)
@@ -130,35 +131,37 @@ def test_leadership_is_handed_over_on_request_and_on_sigterm(steady):
     assert sorted(states) == ["Follower", "Leader"]
 
 
-def test_all_coordinators_gone_and_back_lose_nothing(trio, joined):
+def test_restart_of_all_coordinators_loses_nothing(trio, add_worker):
     leader, (follower, _) = parts(trio)
-    joined(leader, "w-1", incarnation=5)
+    add_worker(leader, "w-1", incarnation=5)
     group = follower.api.post("pipeline-groups", spec("grp", ("px", "py"))).json
     for coordinator in trio.coordinators:
         coordinator.kill()
     for coordinator in trio.coordinators:
-        coordinator.flags += ["--reconnect-grace", "60"]             # counted from the first leader: the last of them may start later
+        # The grace period starts when the first leader is elected, possibly before the last coordinator is up.
+        coordinator.flags += ["--reconnect-grace", "60"]
         coordinator.start(wait=False)
     wait_until(lambda: follower.api.get("/health").status == 200)
     trio.wait_leader()
-    worker = joined(follower, "w-1", incarnation=5)
+    worker = add_worker(follower, "w-1", incarnation=5)
     assert sorted(a["epoch"] for a in worker.wait("Desired")["assignments"]) == [1, 1]
     assert follower.api.get("pipeline-groups/grp").json["placements"] == group["placements"]
 
 
-def test_a_register_on_a_follower_makes_it_the_home(steady):
-    _, (follower, _) = parts(steady)
+def test_worker_belongs_to_the_follower_that_it_registers_with(stable_trio):
+    _, (follower, _) = parts(stable_trio)
     body = {"worker_id": "w-r", "address": "http://127.0.0.1:9", "api_key": "", "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 1}}
     answer = follower.api.post("workers/register", body)
-    assert answer.status == 201 and sorted(answer.json["coordinators"]) == sorted(steady.peer_urls)
+    assert answer.status == 201 and sorted(answer.json["coordinators"]) == sorted(stable_trio.peer_urls)
     assert follower.api.get("workers/w-r").json["coordinator"] == follower.id
 
 
-def test_a_write_under_way_to_a_leader_that_falls_silent_is_answered_when_another_leads(trio):
+def test_write_in_flight_to_a_frozen_leader_returns_after_the_election(trio):
     for attempt in range(5):
         leader, (follower, _) = parts(trio)
         body, key = {"name": f"silent_{attempt}", "connector_type": "console"}, {"idempotency-key": f"silent-{attempt}"}
-        leader.process.signal(signal.SIGSTOP)          # no RST, no FIN: its kernel goes on taking what is sent
+        # The kernel keeps accepting data for a stopped process and sends no RST or FIN.
+        leader.process.signal(signal.SIGSTOP)
         try:
             answer = write(follower, body, headers=key)
             assert not timeouts(follower)
@@ -166,18 +169,20 @@ def test_a_write_under_way_to_a_leader_that_falls_silent_is_answered_when_anothe
             if is_late:
                 is_error(answer, 503, "outcome_unknown")
                 answer = write(follower, body, headers=key)
-            assert answer.status == 201                # at once if the election was over before the write was sent
+            # The first attempt succeeds if the election finished before the write was sent.
+            assert answer.status == 201
         finally:
             leader.process.signal(signal.SIGCONT)
-        wait_until(lambda l=leader: l.raft()["leader_id"] not in (None, l.id), 10, "the thawed one follows")
-        wait_until(lambda l=leader, n=body["name"]: l.api.get(f"connectors/{n}").status == 200, 10, "the thawed one has caught up")
+        wait_until(lambda l=leader: l.raft()["leader_id"] not in (None, l.id), 10, "the old leader to become a follower")
+        wait_until(lambda l=leader, n=body["name"]: l.api.get(f"connectors/{n}").status == 200, 10, "the old leader to catch up")
         if is_late:
             return
-    raise AssertionError("no write was under way when its leader fell silent")
+    raise AssertionError("no attempt had a write in flight to the frozen leader")
 
 
-def test_a_leader_whose_followers_are_silent_refuses_nothing_on_its_own_word():
-    """Another one may lead by now and know better: what is said without an entry in the log waits until the group has confirmed the leader."""
+def test_leader_confirms_leadership_before_responding_to_no_op_writes():
+    """A newer leader may have changed the state. A write that adds no log entry must therefore wait until a quorum
+    confirms the leader."""
     group = Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=FLAGS + LONG_REIGN)
     leader, *followers = group.coordinators
     stored, other = ({"name": "stored", "connector_type": "console", "description": n} for n in "12")
@@ -203,19 +208,24 @@ def test_a_leader_whose_followers_are_silent_refuses_nothing_on_its_own_word():
         assert [leader.api.request(method, path, body).status for method, path, body, _ in asked] == [status for *_, status in asked]
 
 
-def test_what_a_client_asked_for_holds_after_it_has_left_and_the_write_has_waited_for_a_leader(trio, joined):
-    """Nobody leads when the writes arrive, and who took them leads next: preconditions and parameters are those of their arrival."""
+def test_queued_write_keeps_its_parameters_after_the_client_disconnects(trio, add_worker):
+    """The writes arrive while there is no leader, and the receiving coordinator then wins the election. It must apply
+    the original preconditions and query parameters."""
     leader, (follower, behind) = parts(trio)
-    joined(follower, "w-1")
+    add_worker(follower, "w-1")
     assert leader.api.post("pipeline-groups", spec("grp")).json["version"] == 1
     behind.kill()
-    assert leader.api.post("connectors", {"name": "newer", "connector_type": "console"}).status == 201      # `behind` lacks it: it cannot win
+    # `lagging` misses this entry, so it cannot win the election.
+    assert leader.api.post("connectors", {"name": "newer", "connector_type": "console"}).status == 201
     leader.kill()
-    wait_until(lambda: follower.raft()["leader_id"] is None, what="no leader")
-    follower.process.freeze()            # its kernel takes the writes. They wait 3 s for a leader once it goes on: no time for a process to start
+    wait_until(lambda: follower.raft()["leader_id"] is None, what="the follower to report no leader")
+    # Freeze the follower so that the writes queue in the kernel. Otherwise they could exceed their 3 s wait for a
+    # leader while the other coordinator starts.
+    follower.process.freeze()
     asked = [("PUT", "pipeline-groups/grp", spec("grp", ("other",)), {"if-match": '"9"'}),
              ("DELETE", "pipeline-groups/grp", None, {"if-match": '"9"'}),
-             ("DELETE", "workers/w-1?force=true", None, {})]            # without force it would go on draining: no other worker is there
+             # Without `force`, the drain would never finish because there is no other worker.
+             ("DELETE", "workers/w-1?force=true", None, {})]
     for method, path, body, headers in asked:
         with pytest.raises(ConnectionError, match="TimeoutError"):
             follower.api.request(method, path, body, headers=headers, timeout=0.1)

@@ -1,4 +1,4 @@
-"""Section 3.2 and 2.2 of docs/api.md: groups from the first POST to the last DELETE."""
+"""Tests creating, updating, rolling back and deleting pipeline groups."""
 import threading
 
 import pytest
@@ -10,10 +10,10 @@ OTHER = "stream Cold = Reading.where(temperature < 5.0)\n"
 
 
 @pytest.fixture
-def up(fresh, joined):
-    """A coordinator with one good worker."""
-    fresh.one = joined(fresh.coordinators[0], "w-1", address="http://127.0.0.1:9")
-    return fresh
+def up(fresh_cluster, add_worker):
+    """A coordinator with one scripted worker."""
+    fresh_cluster.one = add_worker(fresh_cluster.coordinators[0], "w-1", address="http://127.0.0.1:9")
+    return fresh_cluster
 
 
 def api_of(cluster):
@@ -40,7 +40,7 @@ def test_create_shows_every_field(up):
     assert api.get("pipeline-groups").json["pipeline_groups"] == [group]
 
 
-def test_the_same_spec_again_changes_nothing_and_another_is_a_conflict(up):
+def test_repeated_create_is_idempotent_and_a_different_spec_conflicts(up):
     api = api_of(up)
     first = api.post("pipeline-groups", spec("grp"))
     same = spec("grp")
@@ -71,7 +71,7 @@ def test_the_same_spec_again_changes_nothing_and_another_is_a_conflict(up):
     ({"name": "g", "pipelines": [{"name": "p", "source": ""}]}, 422, "invalid_vpl"),
     ({"name": "g", "pipelines": [{"name": "p", "source": "# nothing yet\n\n"}]}, 422, "invalid_vpl"),
 ])
-def test_what_is_refused_is_not_stored(api, body, status, code):
+def test_invalid_group_is_not_stored(api, body, status, code):
     is_error(api.post("pipeline-groups", body), status, code)
     assert api.get("pipeline-groups").json["total"] == 0
 
@@ -88,24 +88,24 @@ def test_without_a_worker_nothing_is_stored(api):
     is_error(api.get("pipeline-groups/nobody"), 404, "group_not_found")
 
 
-def test_put_without_a_worker_stores_and_it_runs_when_one_comes(fresh, joined):
-    api = api_of(fresh)
+def test_put_without_workers_deploys_when_a_worker_joins(fresh_cluster, add_worker):
+    api = api_of(fresh_cluster)
     answer = api.put("pipeline-groups/later?wait=0", spec("later"))
     assert answer.status == 201 and answer.json["placements"][0]["worker_id"] == "" and answer.json["status"] == "deploying"
-    assert answer.json["placements"][0]["error"] == "no ready worker has room and the labels for it"
-    joined(fresh.coordinators[0], "w-1")
-    wait_until(lambda: api.get("pipeline-groups/later").json["status"] == "running", 10, "later to run")
+    assert answer.json["placements"][0]["error"] == "no ready worker has free capacity and the required labels"
+    add_worker(fresh_cluster.coordinators[0], "w-1")
+    wait_until(lambda: api.get("pipeline-groups/later").json["status"] == "running", 10, "the group to run")
 
 
-def test_a_failed_pipeline_says_why_and_is_tried_again(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    worker = joined(coordinator, "w-1")
+def test_failed_pipeline_shows_its_error_and_is_retried(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    worker = add_worker(coordinator, "w-1")
     worker.auto = False
     answers = []
     caller = threading.Thread(target=lambda: answers.append(coordinator.api.post("pipeline-groups", spec("sick"))))
     caller.start()
     first = worker.wait("Assign")["assignment"]
-    worker.auto = True                   # before it is tried again
+    worker.auto = True  # Enable automatic reports before the retry can arrive.
     worker.report(first["pipeline_id"], first["epoch"], "failed", error="no broker at b1")
     caller.join()
     placement = answers[0].json["placements"][0]
@@ -113,12 +113,12 @@ def test_a_failed_pipeline_says_why_and_is_tried_again(fresh, joined):
     assert placement["status"] == "Failed" and placement["error"] == "no broker at b1"
     second = worker.wait("Assign", since=worker.received.index(worker.wait("Assign")) + 1)["assignment"]
     assert second["pipeline_id"] == first["pipeline_id"] and second["epoch"] > first["epoch"]
-    wait_until(lambda: coordinator.api.get("pipeline-groups/sick").json["status"] == "running", 10, "sick to run")
+    wait_until(lambda: coordinator.api.get("pipeline-groups/sick").json["status"] == "running", 10, "the group to run")
 
 
-def test_wait_zero_answers_when_committed(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    worker = joined(coordinator, "w-1")
+def test_wait_zero_responds_after_the_commit(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    worker = add_worker(coordinator, "w-1")
     worker.auto = False
     answer = coordinator.api.post("pipeline-groups?wait=0", spec("slow"))
     assert answer.status == 201 and answer.json["status"] == "deploying"
@@ -152,7 +152,7 @@ def test_update_history_rollback_and_versions(up):
     assert api.get("pipeline-groups/grp/history").json["versions"][0]["action"] == "rollback"
 
 
-def test_the_name_in_the_path_counts(up):
+def test_put_takes_the_name_from_the_path(up):
     api = api_of(up)
     body = spec("grp")
     del body["name"]
@@ -160,7 +160,7 @@ def test_the_name_in_the_path_counts(up):
     is_error(api.put("pipeline-groups/grp", spec("another")), 422, "invalid_spec")
 
 
-def test_delete_stops_it_on_the_worker(up):
+def test_delete_stops_the_pipeline_on_the_worker(up):
     api = api_of(up)
     group = api.post("pipeline-groups", spec("gone")).json
     is_error(api.delete("pipeline-groups/gone", headers={"if-match": '"2"'}), 412, "version_mismatch")
@@ -171,38 +171,38 @@ def test_delete_stops_it_on_the_worker(up):
     assert api.post("pipeline-groups", spec("gone")).json["id"] != group["id"]
 
 
-def test_replicas_have_names_of_their_own_and_spread(fresh, joined):
+def test_replicas_have_distinct_names_and_spread_across_workers(fresh_cluster, add_worker):
     for name in ("w-1", "w-2", "w-3"):
-        joined(fresh.coordinators[0], name)
-    group = api_of(fresh).post("pipeline-groups", spec("many", replicas=3)).json
+        add_worker(fresh_cluster.coordinators[0], name)
+    group = api_of(fresh_cluster).post("pipeline-groups", spec("many", replicas=3)).json
     assert group["pipeline_count"] == 1 and [p["pipeline_name"] for p in group["placements"]] == ["px#0", "px#1", "px#2"]
     assert {p["worker_id"] for p in group["placements"]} == {"w-1", "w-2", "w-3"}
 
 
-def test_selectors_are_hard_and_affinity_is_soft(fresh, joined):
-    joined(fresh.coordinators[0], "w-a", labels={"zone": "a"})
-    joined(fresh.coordinators[0], "w-b", labels={"zone": "b"})
-    api = api_of(fresh)
+def test_selectors_are_hard_and_affinity_is_soft(fresh_cluster, add_worker):
+    add_worker(fresh_cluster.coordinators[0], "w-a", labels={"zone": "a"})
+    add_worker(fresh_cluster.coordinators[0], "w-b", labels={"zone": "b"})
+    api = api_of(fresh_cluster)
     assert api.post("pipeline-groups", spec("sel", worker_selector={"zone": "b"})).json["placements"][0]["worker_id"] == "w-b"
     assert api.post("pipeline-groups", spec("aff", worker_affinity="w-b")).json["placements"][0]["worker_id"] == "w-b"
     assert api.post("pipeline-groups", spec("aff2", worker_affinity="w-none")).status == 201
     is_error(api.post("pipeline-groups", spec("sel2", worker_selector={"zone": "c"})), 503, "no_workers_available")
 
 
-def test_everything_survives_a_restart_and_is_not_assigned_again(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    joined(coordinator, "w-1")
+def test_placements_survive_a_coordinator_restart_unchanged(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    add_worker(coordinator, "w-1")
     before = coordinator.api.post("pipeline-groups", spec("kept", ("px", "py"))).json
     assert coordinator.process.terminate() == 0
     coordinator.start()
-    worker = joined(coordinator, "w-1")
+    worker = add_worker(coordinator, "w-1")
     desired = worker.wait("Desired")
     assert sorted((a["pipeline_id"], a["epoch"]) for a in desired["assignments"]) == sorted((p["pipeline_id"], 1) for p in before["placements"])
     after = wait_until(lambda: coordinator.api.get("pipeline-groups/kept").json, 5)
     assert after["placements"] == before["placements"] and after["id"] == before["id"]
 
 
-def test_a_program_without_a_stream_is_refused_by_name(api):
+def test_program_without_a_stream_is_rejected(api):
     body = is_error(api.post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": " \n"}]}), 422, "invalid_vpl")
     assert body["error"] == "Pipeline 'p' does not compile: the program has no stream" and body["pipeline"] == "p"
     assert [(d["severity"], d["line"], d["column"]) for d in body["diagnostics"]] == [("error", 1, 1)] and body["diagnostics"][0]["hint"]
@@ -211,32 +211,32 @@ def test_a_program_without_a_stream_is_refused_by_name(api):
     assert api.get("pipeline-groups/g").status == 404
 
 
-def test_validate_always_answers_200(api):
+def test_validate_returns_200_for_invalid_programs(api):
     assert api.post("validate", {"source": SOURCE}).json["valid"] is True
     wrong = api.post("validate", {"source": "stream = ("})
     assert wrong.status == 200 and wrong.json["valid"] is False and wrong.json["diagnostics"][0]["severity"] == "error"
     is_error(api.post("validate", {"source": 7}), 400, "invalid_request")
 
 
-def test_the_list_names_what_is_there(up):
+def test_groups_are_listed_by_name(up):
     names = sorted(unique("g") for _ in range(3))
     for name in reversed(names):
         assert api_of(up).post("pipeline-groups", spec(name)).status == 201
     assert [g["name"] for g in api_of(up).get("pipeline-groups").json["pipeline_groups"]] == names
 
 
-def test_a_misspelt_field_is_refused_with_the_nearest(api):
+def test_misspelled_field_is_rejected_with_a_suggestion(api):
     body = {"name": "typo", "pipelines": [{"name": "px", "source": SOURCE, "replica": 2}]}
-    assert "pipelines[0].replica is no field here (did you mean `replicas`?)" in is_error(api.post("pipeline-groups", body), 422, "invalid_spec")["error"]
+    assert "pipelines[0].replica is not a known field (did you mean `replicas`?)" in is_error(api.post("pipeline-groups", body), 422, "invalid_spec")["error"]
     program = 'connector Mq = mqtt(host: "b1", pasword: "pw")\n' + SOURCE
     found = is_error(api.post("pipeline-groups", {"name": "typo", "pipelines": [{"name": "px", "source": program}]}), 422, "invalid_vpl")["diagnostics"]
     assert [(d["line"], d["column"], d["hint"]) for d in found if d["severity"] == "error"] == [(1, 33, "did you mean `password`?")]
     assert "pw" not in str(found)
 
 
-def test_passwords_in_programs_are_shown_to_nobody_and_survive_being_sent_back(fresh, joined):
-    api = fresh.coordinators[0].api
-    worker = joined(fresh.coordinators[0], "w-1")
+def test_passwords_in_programs_are_masked_and_survive_a_round_trip(fresh_cluster, add_worker):
+    api = fresh_cluster.coordinators[0].api
+    worker = add_worker(fresh_cluster.coordinators[0], "w-1")
     program = 'connector Mq = mqtt(host: "b1", password: "geheim")\nstream Hot = Reading.from(Mq, topic: "in").where(x > %d).to(Mq, topic: "out")\n'
     spec = {"name": "plant", "pipelines": [{"name": "px", "source": program % 1}]}
     answers = [api.post("pipeline-groups", spec)]
@@ -247,7 +247,7 @@ def test_passwords_in_programs_are_shown_to_nobody_and_survive_being_sent_back(f
     assert not [a for a in answers if "geheim" in a.body.decode()]
 
     read = answers[3].json["spec"]
-    assert api.put("pipeline-groups/plant", read).json["version"] == 1          # the same as what is stored
+    assert api.put("pipeline-groups/plant", read).json["version"] == 1  # The masked spec counts as unchanged.
     read["pipelines"][0]["source"] = (program % 2).replace("geheim", "***")
     assert api.put("pipeline-groups/plant", read).json["version"] == 2
     first = worker.received.index(worker.wait("Assign"))
@@ -255,10 +255,10 @@ def test_passwords_in_programs_are_shown_to_nobody_and_survive_being_sent_back(f
     moved = {"name": "plant", "pipelines": [{"name": "px", "source": shown.replace("b1", "mine")}]}
     named = {"name": "plant", "pipelines": [{"name": "px", "source": 'let pw = "***"\n' + shown.replace('"***"', "pw").replace(".to(", ".emit(v: pw).to(")}]}
     for answer in (api.post("pipeline-groups", {**read, "name": "other"}), api.put("pipeline-groups/plant", moved), api.put("pipeline-groups/plant", named)):
-        assert "write it again" in is_error(answer, 422, "invalid_vpl")["diagnostics"][0]["hint"]
+        assert "enter the secret again" in is_error(answer, 422, "invalid_vpl")["diagnostics"][0]["hint"]
 
 
-def test_pipelines_that_feed_each_other_in_a_circle_are_warned_of_across_groups(api):
+def test_cycles_across_groups_produce_a_warning(api):
     assert api.post("connectors", {"name": "ring", "connector_type": "mqtt", "params": {"host": "b1"}}).status == 201
     program = 'stream S = Reading.from(ring, topic: "%s").to(ring, topic: "%s")\n'
 
@@ -270,7 +270,7 @@ def test_pipelines_that_feed_each_other_in_a_circle_are_warned_of_across_groups(
 
     assert warnings("one", ("a/+", "b/1")) == []
     assert warnings("two", ("b/#", "c/1")) == []
-    assert warnings("three", ("c/1", "a/2"), ("x", "y")) == [("p0", "what `S` publishes here comes back to it through pipeline one/p0")]
-    assert warnings("three", ("x", "y"), ("y", "x")) == [("p0", "what `S` publishes here comes back to it through pipeline p1"),
-                                                         ("p1", "what `S` publishes here comes back to it through pipeline p0")]
-    assert warnings("three", ("z/#", "z/1")) == [("p0", "`S` takes what it publishes here")]
+    assert warnings("three", ("c/1", "a/2"), ("x", "y")) == [("p0", "feedback loop: the output of `S` returns to its input through pipeline one/p0")]
+    assert warnings("three", ("x", "y"), ("y", "x")) == [("p0", "feedback loop: the output of `S` returns to its input through pipeline p1"),
+                                                         ("p1", "feedback loop: the output of `S` returns to its input through pipeline p0")]
+    assert warnings("three", ("z/#", "z/1")) == [("p0", "feedback loop: `S` receives its own output")]

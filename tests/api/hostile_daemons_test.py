@@ -1,5 +1,7 @@
-"""Hostile bytes against the ports of a real `perun coordinator` and `perun server`: what hostile_http_test.py tries on the bare server,
-in short, and then what only they understand: mutated requests of every route and mutated messages of the control protocol."""
+"""Sends malformed input to a real coordinator and a real worker.
+
+The tests repeat a subset of hostile_http_test.py. They also send mutated requests to every route and mutated control
+protocol messages."""
 import json
 import os
 import pathlib
@@ -31,7 +33,7 @@ class Port:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return sock
 
-    def is_sound(self):
+    def is_healthy(self):
         return self.process.is_alive() and self.api.get("/livez").status == 200
 
 
@@ -48,18 +50,18 @@ def pair():
 def port(request, pair):
     found = Port(pair.coordinators[0] if request.param == "coordinator" else pair.workers[0])
     yield found
-    assert found.is_sound()
+    assert found.is_healthy()
 
 
 def ask(port, data):
-    """The answer of these bytes, and whether the server closed behind it."""
+    """Send raw bytes. Return the response and whether the server then closed the connection."""
     with port.connect() as sock:
         try:
             sock.sendall(data)
         except (BrokenPipeError, ConnectionResetError):
             pass
         reader = Reader(sock)
-        answer = reader.answer()
+        answer = reader.read_response()
         return answer, answer.headers.get("connection") == "close" and reader.at_end()
 
 
@@ -80,7 +82,7 @@ def target(port):
     (b"GET / HTTP/1.1\r\n\r\n", 400, "invalid_request"),
     (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + b"\x0a" * 100, 400, "invalid_request"),
 ], ids=range(11))
-def test_bad_heads_are_refused_in_the_error_shape_and_closed(port, data, status, code):
+def test_invalid_request_head_gets_a_json_error_and_a_close(port, data, status, code):
     answer, is_closed = ask(port, data)
     error = answer.error()
     assert (answer.status, error["code"]) == (status, code) and is_closed
@@ -97,21 +99,21 @@ def test_after_a_bad_body_the_connection_is_usable(pair, port, body, code):
     with port.connect() as sock:
         sock.sendall(post(body, path=path) + get(b"/health"))
         reader = Reader(sock)
-        answer = reader.answer()
+        answer = reader.read_response()
         assert answer.status == 400 or is_worker and answer.status == 404
         assert answer.error()["code"] == code or is_worker and code == "invalid_request"
-        assert reader.answer().status == 200
+        assert reader.read_response().status == 200
 
 
-def test_pipelines_upgrades_and_lengths_of_zero(port):
+def test_pipelined_requests_with_upgrade_and_empty_body(port):
     with port.connect() as sock:
         sock.sendall(get(b"/health") + post(b"{}", path=target(port)) + post(b"", path=b"/health", method=b"PUT") + b"GET /health HTTP/1.1\r\n" + HOST
                      + b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABkAAQAAP__\r\n\r\n" + get(b"/health"))
         reader = Reader(sock)
-        assert [reader.answer().status for _ in range(5)] in ([200, 400, 405, 200, 200], [200, 409, 405, 200, 200])
+        assert [reader.read_response().status for _ in range(5)] in ([200, 400, 405, 200, 200], [200, 409, 405, 200, 200])
 
 
-def test_peers_that_leave_half_way(port):
+def test_clients_that_disconnect_mid_request(port):
     for n in range(60):
         sock = port.connect()
         sock.sendall((get(b"/metrics") * 3, post(b"x" * 1000, path=target(port))[:-500], b"GET / HT")[n % 3])
@@ -121,7 +123,7 @@ def test_peers_that_leave_half_way(port):
     with port.connect() as sock:
         sock.sendall(get(b"/health"))
         sock.shutdown(socket.SHUT_WR)
-        assert Reader(sock).answer().status == 200
+        assert Reader(sock).read_response().status == 200
 
 
 def test_slow_heads_get_408_and_connections_over_the_cap_503(port):
@@ -129,16 +131,17 @@ def test_slow_heads_get_408_and_connections_over_the_cap_503(port):
     slow.sendall(b"GET / HTTP/1.1\r\nHost")
     kept = [port.connect() for _ in range(250)]
     answers = [port.connect() for _ in range(12)]
-    assert {Reader(sock).answer().error()["code"] for sock in answers[-5:]} == {"overloaded"}        # the first of them still find room
+    # The first few connections are still below the limit.
+    assert {Reader(sock).read_response().error()["code"] for sock in answers[-5:]} == {"overloaded"}
     for sock in kept + answers:
         sock.close()
-    answer = Reader(slow).answer()
+    answer = Reader(slow).read_response()
     assert answer.status == 408 and answer.error()["code"] == "request_timeout"
     slow.close()
-    wait_until(port.is_sound, 5, "room again")
+    wait_until(port.is_healthy, 5, "the server to accept connections again")
 
 
-def test_without_descriptors_it_neither_spins_nor_dies(port):
+def test_server_survives_descriptor_exhaustion_without_spinning(port):
     pid = port.process.pid
     before = resource.prlimit(pid, resource.RLIMIT_NOFILE)
     used = len(os.listdir(f"/proc/{pid}/fd"))
@@ -151,14 +154,14 @@ def test_without_descriptors_it_neither_spins_nor_dies(port):
         waiting = [port.connect() for _ in range(60)]
         cpu, began = cpu_s(), time.monotonic()
         waiting[-1].settimeout(0.5)
-        with pytest.raises(socket.timeout):                        # half a second in which nothing can be accepted
+        with pytest.raises(socket.timeout):  # Measure CPU use for 0.5 s while the server cannot accept connections.
             waiting[-1].recv(1)
         assert cpu_s() - cpu < 0.5 * (time.monotonic() - began)
     finally:
         resource.prlimit(pid, resource.RLIMIT_NOFILE, before)
     for sock in waiting:
         sock.close()
-    wait_until(port.is_sound, 5, "answers again")
+    wait_until(port.is_healthy, 5, "the server to respond again")
 
 
 def bodies():
@@ -175,7 +178,7 @@ def bodies():
 
 
 def routes(is_worker):
-    """(method, path) of every route of the daemon, from the tables that make them."""
+    """Return (method, path) for each route in the daemon's routes.def, except the event and log streams."""
     text = (ROOT / ("worker/api/routes.def" if is_worker else "coordinator/api/routes.def")).read_text()
     found = re.findall(r'X\(\w+, (\w+), "([^"]+)"', text) if is_worker else [(m, p.replace('CLUSTER "', "/api/v1/cluster").strip('"'))
                                                                              for m, p in re.findall(r'^X\((\w+), ((?:CLUSTER )?"[^"]+")', text, re.M)]
@@ -186,7 +189,7 @@ WILD = [None, True, 0, -1, 1e308, 2 ** 53, "", "x" * 300, "\u0000", "***", [], {
 
 
 def damaged(rng, value):
-    """The value with something else in one place."""
+    """Return a copy of the JSON value with one random part replaced or removed."""
     if rng.random() < 0.25:
         return rng.choice(WILD)
     if isinstance(value, dict) and value:
@@ -201,11 +204,12 @@ def damaged(rng, value):
     return rng.choice(WILD)
 
 
-def test_damaged_requests_of_every_route_are_answered_and_never_with_500(pair, port):
+def test_mutated_requests_never_cause_a_500(pair, port):
     rng = random.Random(SEED)
     is_worker = port.port == pair.workers[0].port
     names = ["grp", "w1", "px", "none", "%00", "%ff", "..", "a%2Fb", "1", "x" * 200, "77ab10c2-0000-4000-8000-000000000000"]
-    kept = ("/workers/{id}", "/workers/{id}/drain", "/leader", "/pipeline-groups/{id}")    # w1 and grp stay as they are
+    # Writes to these routes must not target w1 or grp, which other tests need.
+    kept = ("/workers/{id}", "/workers/{id}/drain", "/leader", "/pipeline-groups/{id}")
     for method, pattern in routes(is_worker) * 4:
         for body in rng.sample(bodies(), 5):
             words = [n for n in names if n not in ("grp", "w1") or method == "GET" or not pattern.endswith(kept)]
@@ -217,10 +221,10 @@ def test_damaged_requests_of_every_route_are_answered_and_never_with_500(pair, p
             assert answer.status < 500 or answer.status in (502, 503), (method, path, query, sent, answer)
             if answer.status >= 400:
                 is_error(answer, answer.status, answer.json["code"])
-    assert port.is_sound()
+    assert port.is_healthy()
 
 
-def test_damaged_messages_of_workers(pair):
+def test_coordinator_survives_mutated_worker_messages(pair):
     rng = random.Random(SEED)
     coordinator = pair.coordinators[0]
     good = [{"type": "Identify", "worker_id": "w-noise", "api_key": "", "address": "http://127.0.0.1:1", "incarnation": 7, "labels": {"a": "b"}, "version": "1",
@@ -243,29 +247,29 @@ def test_damaged_messages_of_workers(pair):
         except Exception as error:                 # pylint: disable=broad-except
             assert "WebSocket" in type(error).__name__
         worker.close()
-    assert Port(coordinator).is_sound()
+    assert Port(coordinator).is_healthy()
     workers = coordinator.api.get("workers?limit=1000").json["workers"]
     for worker in workers:
         if worker["id"] != "w1":
             coordinator.api.delete(f"workers/{worker['id']}?force=true")
 
 
-def test_breaches_of_the_websocket_protocol(pair):
+def test_websocket_violations_close_with_the_right_code(pair):
     port = Port(pair.coordinators[0])
     for data, code in ((frame(1, b"x", mask=None), 1002), (frame(1, b"x", reserved=4), 1002), (frame(0, b"x"), 1002), (frame(9, b"x" * 126), 1002),
                        (frame(2, b"x"), 1003), (frame(1, b"\xff"), 1007), (b"\x81\xff" + struct.pack(">Q", 64 << 20) + b"\1\2\3\4", 1009)):
         with port.connect() as sock:
             sock.sendall(handshake(path=WS) + data)
             reader = Reader(sock)
-            assert reader.answer(has_body=False).status == 101
+            assert reader.read_response(has_body=False).status == 101
             while not re.search(rb"\x88[\x02-\x7d]" + re.escape(struct.pack(">H", code)), reader.data):
                 assert reader.fill(), (code, reader.data)
-    with port.connect() as sock:                   # empty fragments and pings without end
+    with port.connect() as sock:  # Flood the server with empty fragments and pings.
         sock.sendall(handshake(path=WS) + frame(1, b"", final=False) + frame(0, b"", final=False) * 50000 + frame(9, b"p") * 50000)
-    assert port.is_sound()
+    assert port.is_healthy()
 
 
-def test_whoever_does_not_identify_is_closed_with_1008(pair):
+def test_unidentified_connection_is_closed_with_1008(pair):
     worker = ScriptedWorker(pair.coordinators[0], "w-mute", auto=False)
     assert worker.wait("Bye")["code"] == 1008
     assert worker.wait_closed() == 1008

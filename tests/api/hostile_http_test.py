@@ -1,7 +1,8 @@
-"""Hostile bytes against common/net: each known way to hang or crash an HTTP or WebSocket server is one regression test.
+"""Regression tests for known ways to hang or crash the HTTP and WebSocket server in common/net.
 
-The server is `net_echo_server` of the build under test, or the program that PERUN_ECHO_SERVER names. Every read has a deadline, so a hang is a failure; the server must end with exit code 0 at the end of the module,
-so a crash or a leak is one too."""
+The tests run against `net_echo_server` from the build under test, or against the program in PERUN_ECHO_SERVER. Every
+read has a timeout, which detects hangs. The server must exit with status 0 at the end of the module, which detects
+crashes and leaks."""
 
 import fcntl
 import json
@@ -21,11 +22,11 @@ from tests.harness.cluster import binary
 from tests.harness.process import PATIENCE_S, wait_until
 
 HOST = b"Host: h\r\n"
-REST_S = 0.2                             # the window in which a server's processor time is looked at
+REST_S = 0.2  # Interval over which the server's CPU use is measured.
 
 
 def assert_rests(server):
-    """It comes to rest: in some window of time it uses next to no processor. One that spins never does."""
+    """Wait for an interval in which the server uses almost no CPU. A server in a busy loop fails this check."""
     began, before = time.monotonic(), server.cpu_s()
 
     def rested():
@@ -35,11 +36,11 @@ def assert_rests(server):
         used = server.cpu_s() - before
         began, before = time.monotonic(), server.cpu_s()
         return used < REST_S / 4
-    wait_until(rested, 10, "the server to rest", every=0.02)
+    wait_until(rested, 10, "the server to become idle", every=0.02)
 
 
 def is_acknowledged(sock):
-    """Everything sent is with the other side's kernel."""
+    """Return True if the peer's TCP stack has acknowledged all sent bytes."""
     return fcntl.ioctl(sock, termios.TIOCOUTQ, b"\0" * 4) == b"\0" * 4
 
 
@@ -53,7 +54,8 @@ class Server:
                                         preexec_fn=preexec)
         self.port = int(self.process.stdout.readline().split()[1])
 
-    def connect(self, timeout=60.0):     # a guard against hanging: behind 1,500 connections an answer may take ten seconds
+    # The timeout is long because a response can take 10 s when 1,500 connections are queued.
+    def connect(self, timeout=60.0):
         sock = socket.create_connection(("127.0.0.1", self.port), timeout=timeout)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return sock
@@ -77,7 +79,7 @@ class Server:
 def server():
     running = Server()
     yield running
-    ask(running, b"GET /alive HTTP/1.1\r\n" + HOST + b"\r\n")     # whatever happened before, it still answers
+    ask(running, b"GET /alive HTTP/1.1\r\n" + HOST + b"\r\n")  # The server must still respond after all tests.
     running.stop()
 
 
@@ -89,7 +91,7 @@ class Answer:
         self.body = body
 
     def error(self):
-        """The api's error shape."""
+        """Assert that the body is a standard API error, and return it."""
         assert self.headers["content-type"] == "application/json"
         value = json.loads(self.body)
         assert set(value) >= {"error", "code", "request_id"}
@@ -106,7 +108,7 @@ class Reader:
         self.data += piece
         return piece != b""
 
-    def answer(self, has_body=True):
+    def read_response(self, has_body=True):
         while b"\r\n\r\n" not in self.data:
             assert self.fill(), f"closed after {self.data!r}"
         head, self.data = self.data.split(b"\r\n\r\n", 1)
@@ -117,7 +119,7 @@ class Reader:
         return Answer(head, body)
 
     def at_end(self):
-        """The server closes; true if nothing more came."""
+        """Read until the server closes the connection. Return True if no unconsumed data remains."""
         try:
             while self.fill():
                 pass
@@ -130,7 +132,7 @@ def ask(server, data, *, closes=False):
     with server.connect() as sock:
         sock.sendall(data)
         reader = Reader(sock)
-        answer = reader.answer()
+        answer = reader.read_response()
         if closes:
             assert reader.at_end()
         return answer
@@ -144,65 +146,66 @@ def post(body, headers=b"", path=b"/", method=b"POST"):
     return method + b" " + path + b" HTTP/1.1\r\n" + HOST + headers + b"Content-Length: %d\r\n\r\n" % len(body) + body
 
 
-# ---- pipelines ----
+# HTTP pipelining.
 @pytest.mark.parametrize("tail", [b"\r\n", b"x", get(), post(b"second"), b"\0" * 100])
-def test_a_pipeline_with_a_body_and_more_behind_it_does_not_hang(server, tail):
+def test_data_after_a_pipelined_body_does_not_hang(server, tail):
     with server.connect() as sock:
         sock.sendall(get() + post(b"hello") + tail)
         reader = Reader(sock)
-        assert reader.answer().status == 200
-        assert reader.answer().body.endswith(b"body=hello\n")
+        assert reader.read_response().status == 200
+        assert reader.read_response().body.endswith(b"body=hello\n")
         if tail.startswith((b"GET", b"POST")):
-            assert reader.answer().status == 200
+            assert reader.read_response().status == 200
         elif tail == b"x":
-            sock.sendall(get()[1:].replace(b"ET", b"GET", 1))      # "x" was the first byte of a method
-            assert reader.answer().status == 200
+            # The server treats the "x" as the first byte of the next method.
+            sock.sendall(get()[1:].replace(b"ET", b"GET", 1))
+            assert reader.read_response().status == 200
         elif tail == b"\r\n":
             sock.sendall(get())
-            assert reader.answer().status == 200
-    assert_rests(server)                                           # a livelock would burn all of its processor
+            assert reader.read_response().status == 200
+    assert_rests(server)  # A livelock would keep the CPU busy.
 
 
-def test_many_pipelined_requests_are_answered_in_order(server):
+def test_pipelined_responses_arrive_in_order(server):
     with server.connect() as sock:
         sock.sendall(b"".join(post(b"%d" % i) if i % 2 else get(b"/%d" % i) for i in range(200)))
         reader = Reader(sock)
         for i in range(200):
-            answer = reader.answer().body
+            answer = reader.read_response().body
             assert (b"body=%d\n" % i if i % 2 else b"path=/%d\n" % i) in answer
 
 
-def test_a_pipeline_whose_answers_exceed_the_gather_limit_is_not_forgotten(server):
+def test_pipelining_continues_when_responses_exceed_the_gather_limit(server):
     with server.connect() as sock:
         sock.sendall(get(b"/fat") * 40 + get(b"/last"))
         reader = Reader(sock)
-        assert all(len(reader.answer().body) == 20000 for _ in range(40))
-        assert b"path=/last" in reader.answer().body
+        assert all(len(reader.read_response().body) == 20000 for _ in range(40))
+        assert b"path=/last" in reader.read_response().body
 
 
-def test_a_pipeline_behind_a_late_answer_waits_for_it(server):
+def test_pipelined_request_waits_for_a_delayed_response(server):
     with server.connect() as sock:
         sock.sendall(get(b"/late") + get(b"/next"))
         reader = Reader(sock)
-        assert b"path=/late" in reader.answer().body
-        assert b"path=/next" in reader.answer().body
+        assert b"path=/late" in reader.read_response().body
+        assert b"path=/next" in reader.read_response().body
 
 
-def test_a_client_that_pipelines_big_answers_and_reads_nothing_is_bounded(server):
+def test_unread_pipelined_responses_use_bounded_memory(server):
     before = server.rss_kib()
     with server.connect() as sock:
-        sock.sendall(get(b"/big") * 50)                            # 200 MB of answers
-        assert_rests(server)                                       # no spinning on the blocked socket
+        sock.sendall(get(b"/big") * 50)  # The responses total 200 MB.
+        assert_rests(server)  # The server must not spin on the blocked socket.
         assert server.rss_kib() - before < 60000
         assert ask(server, get()).status == 200
         reader = Reader(sock)
         for _ in range(50):
-            assert len(reader.answer().body) == 4 << 20
+            assert len(reader.read_response().body) == 4 << 20
 
 
-# ---- bodies ----
+# Request bodies.
 @pytest.mark.parametrize("method", [b"PUT", b"PATCH", b"POST"])
-def test_a_body_of_length_0_is_answered(server, method):
+def test_empty_body_is_accepted(server, method):
     assert ask(server, post(b"", method=method)).status == 200
 
 
@@ -216,8 +219,8 @@ def test_a_body_on_any_method_is_read(server, method):
     with server.connect() as sock:
         sock.sendall(post(b"hello", method=method) + get(b"/next"))
         reader = Reader(sock)
-        assert b"body=hello" in reader.answer().body
-        assert b"path=/next" in reader.answer().body
+        assert b"body=hello" in reader.read_response().body
+        assert b"path=/next" in reader.read_response().body
 
 
 @pytest.mark.parametrize("extra", [b"", b"Content-Length: 3\r\n"])
@@ -238,7 +241,7 @@ def test_bad_content_lengths_get_400(server, length):
 def test_a_body_over_the_limit_gets_413_before_it_is_sent(server, length):
     answer = ask(server, b"POST / HTTP/1.1\r\n" + HOST + b"X-Request-Id: r-7\r\nContent-Length: " + length + b"\r\n\r\n", closes=True)
     assert answer.status == 413
-    assert answer.error() == {"error": "the body is over the limit", "code": "body_too_large", "request_id": "r-7",
+    assert answer.error() == {"error": "the request body exceeds the size limit", "code": "body_too_large", "request_id": "r-7",
                               "limit_bytes": 1048576}
     assert answer.headers["x-perun-node"] == "echo"
 
@@ -251,26 +254,26 @@ def test_the_413_reaches_a_client_that_is_still_sending(server):
                 sock.sendall(b"x" * 65536)
         except (BrokenPipeError, ConnectionResetError):
             pass
-        assert Reader(sock).answer().status == 413
+        assert Reader(sock).read_response().status == 413
 
 
-def test_expect_100_continue_is_answered(server):
+def test_expect_100_continue_gets_an_interim_response(server):
     with server.connect() as sock:
         sock.sendall(b"POST / HTTP/1.1\r\n" + HOST + b"Expect: 100-continue\r\nContent-Length: 5\r\n\r\n")
         reader = Reader(sock)
-        assert reader.answer(has_body=False).status == 100
+        assert reader.read_response(has_body=False).status == 100
         sock.sendall(b"hello")
-        assert b"body=hello" in reader.answer().body
+        assert b"body=hello" in reader.read_response().body
 
 
-def test_a_client_that_leaves_in_its_body_is_forgotten(server):
+def test_disconnect_during_the_body_is_cleaned_up(server):
     for _ in range(20):
         with server.connect() as sock:
             sock.sendall(b"POST / HTTP/1.1\r\n" + HOST + b"Content-Length: 100000\r\n\r\n" + b"x" * 1000)
     assert ask(server, get()).status == 200
 
 
-# ---- upgrades ----
+# Protocol upgrades.
 @pytest.mark.parametrize("upgrade", [b"h2c", b"foo", b"TLS/1.0", b"h2c, websocket2", b"\t"])
 def test_an_unknown_upgrade_is_ignored(server, upgrade):
     data = (b"GET / HTTP/1.1\r\n" + HOST + b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: " + upgrade +
@@ -278,8 +281,8 @@ def test_an_unknown_upgrade_is_ignored(server, upgrade):
     with server.connect() as sock:
         sock.sendall(data + get(b"/next"))
         reader = Reader(sock)
-        assert reader.answer().status == 200
-        assert b"path=/next" in reader.answer().body
+        assert reader.read_response().status == 200
+        assert b"path=/next" in reader.read_response().body
 
 
 def test_the_http2_preface_gets_400(server):
@@ -291,10 +294,10 @@ def handshake(path=b"/ws", key=b"dGhlIHNhbXBsZSBub25jZQ==", version=b"13", extra
             b"\r\nSec-WebSocket-Version: " + version + b"\r\n" + extra + b"\r\n")
 
 
-def test_a_handshake_of_rfc_6455(server):
+def test_rfc_6455_sample_handshake(server):
     with server.connect() as sock:
         sock.sendall(handshake())
-        answer = Reader(sock).answer(has_body=False)
+        answer = Reader(sock).read_response(has_body=False)
         assert answer.status == 101
         assert answer.headers["sec-websocket-accept"] == "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
 
@@ -304,16 +307,16 @@ def test_a_handshake_of_rfc_6455(server):
     (handshake(path=b"/elsewhere"), 200), (handshake(extra=b"Origin: http://evil\r\n"), 403),
     (handshake().replace(b"GET", b"POST"), 426), (handshake(extra=b"Content-Length: 3\r\n") + b"abc", 426),
 ])
-def test_what_is_no_handshake_reaches_the_handler_as_a_request(server, data, status):
+def test_invalid_handshake_is_handled_as_a_plain_request(server, data, status):
     with server.connect() as sock:
         sock.sendall(data)
         reader = Reader(sock)
-        assert reader.answer().status == status
+        assert reader.read_response().status == status
         sock.sendall(get())
-        assert reader.answer().status == 200
+        assert reader.read_response().status == 200
 
 
-# ---- heads ----
+# Request lines and headers.
 @pytest.mark.parametrize("data, status, code", [
     (b"GET /" + b"a" * 4096 + b" HTTP/1.1\r\n" + HOST + b"\r\n", 414, "url_too_long"),
     (b"GET /" + b"a" * 1000000, 414, "url_too_long"),
@@ -335,30 +338,30 @@ def test_what_is_no_handshake_reaches_the_handler_as_a_request(server, data, sta
     (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + b"\x0a" * 100, 400, "invalid_request"),
     (b"\0" * 100000, 414, "url_too_long"),
 ])
-def test_bad_heads_are_refused_in_the_error_shape(server, data, status, code):
+def test_invalid_request_head_gets_a_json_error(server, data, status, code):
     with server.connect() as sock:
         try:
             sock.sendall(data)
         except (BrokenPipeError, ConnectionResetError):
             pass
         reader = Reader(sock)
-        answer = reader.answer()
+        answer = reader.read_response()
         assert (answer.status, answer.error()["code"]) == (status, code)
         assert answer.headers["connection"] == "close"
         assert reader.at_end()
 
 
-def test_heads_in_single_bytes_are_read(server):
+def test_request_sent_byte_by_byte_is_parsed(server):
     with server.connect() as sock:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for byte in b"\r\n" + post(b"hello", b"X-API-Key: k\r\n"):
             sock.sendall(bytes([byte]))
-            wait_until(lambda: is_acknowledged(sock), 5, "the byte to arrive as a segment of its own", every=0)
-        body = Reader(sock).answer().body
+            wait_until(lambda: is_acknowledged(sock), 5, "the byte to be acknowledged", every=0)
+        body = Reader(sock).read_response().body
         assert b"x-api-key=k" in body and b"body=hello" in body
 
 
-def test_the_raw_target_and_decoded_values(server):
+def test_target_stays_raw_while_path_and_query_are_decoded(server):
     body = ask(server, b"GET /a%2Fb%20c/%C3%A9?q=1%202+3&q=4 HTTP/1.1\r\n" + HOST + b"TraceParent: 00-1\r\n\r\n").body
     assert body.decode() == "GET /a%2Fb%20c/%C3%A9?q=1%202+3&q=4\npath=/a/b c/é\nq=1 2 3\ntraceparent=00-1\nbody=\n"
 
@@ -367,19 +370,19 @@ def test_head_gets_the_length_but_no_body(server):
     with server.connect() as sock:
         sock.sendall(get().replace(b"GET", b"HEAD") + get(b"/next"))
         reader = Reader(sock)
-        assert reader.answer(has_body=False).headers["content-length"] != "0"
-        assert b"path=/next" in reader.answer().body
+        assert reader.read_response(has_body=False).headers["content-length"] != "0"
+        assert b"path=/next" in reader.read_response().body
 
 
-def test_http_1_0_is_closed_and_may_be_kept_alive(server):
+def test_http_1_0_closes_unless_keep_alive_is_requested(server):
     assert ask(server, b"GET / HTTP/1.0\r\n\r\n", closes=True).status == 200
     with server.connect() as sock:
         sock.sendall(b"GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n" * 2)
         reader = Reader(sock)
-        assert reader.answer().status == reader.answer().status == 200
+        assert reader.read_response().status == reader.read_response().status == 200
 
 
-# ---- slow peers ----
+# Slow clients.
 def test_slow_heads_and_bodies_get_408(server):
     starts = {
         "head": b"GET / HTTP/1.1\r\nHost",
@@ -390,25 +393,25 @@ def test_slow_heads_and_bodies_get_408(server):
     for name, data in starts.items():
         socks[name].sendall(data)
     assert socks["silent"].recv(1) == b"" and time.monotonic() - begin > 4.9
-    assert Reader(socks["head"]).answer().error()["code"] == "request_timeout"
-    socks["body"].sendall(b"y")                                    # a trickle does not help
-    assert Reader(socks["body"]).answer().status == 408
+    assert Reader(socks["head"]).read_response().error()["code"] == "request_timeout"
+    socks["body"].sendall(b"y")  # Sending another byte must not extend the deadline.
+    assert Reader(socks["body"]).read_response().status == 408
     assert time.monotonic() - begin > 9.9
     for sock in socks.values():
         sock.close()
 
 
-# ---- floods ----
-def test_connections_over_the_total_are_refused_and_the_reserve_is_for_sockets():
+# Connection floods.
+def test_connection_limit_reserves_capacity_for_websockets():
     limited = Server("--max", "40")
     socks = [limited.connect() for _ in range(30)]
     assert ask(limited, get(), closes=True).error()["code"] == "overloaded"
     sockets = [websocket.create_connection(f"ws://127.0.0.1:{limited.port}/ws", timeout=PATIENCE_S, suppress_origin=True) for _ in range(10)]
     with limited.connect() as sock:
-        assert Reader(sock).answer().error()["code"] == "overloaded"
+        assert Reader(sock).read_response().error()["code"] == "overloaded"
     for i, sock in enumerate(socks):
         sock.sendall(get(b"/%d" % i))
-        assert b"path=/%d\n" % i in Reader(sock).answer().body
+        assert b"path=/%d\n" % i in Reader(sock).read_response().body
         sock.close()
     for sock in sockets:
         sock.send("x")
@@ -418,19 +421,19 @@ def test_connections_over_the_total_are_refused_and_the_reserve_is_for_sockets()
     limited.stop()
 
 
-def test_connections_of_one_address_are_capped_and_sockets_do_not_count():
+def test_per_address_limit_excludes_websockets():
     capped = Server()
     sockets = [websocket.create_connection(f"ws://127.0.0.1:{capped.port}/ws", timeout=PATIENCE_S, suppress_origin=True) for _ in range(20)]
     socks = [capped.connect() for _ in range(256)]
     with capped.connect() as sock:
-        assert Reader(sock).answer().error()["code"] == "overloaded"
+        assert Reader(sock).read_response().error()["code"] == "overloaded"
     for sock in socks + sockets:
         sock.close()
-    wait_until(lambda: ask(capped, get()).status == 200, 5, "the cap to come down")
+    wait_until(lambda: ask(capped, get()).status == 200, 5, "the server to accept connections again")
     capped.stop()
 
 
-def test_without_descriptors_it_neither_spins_nor_dies():
+def test_server_survives_descriptor_exhaustion_without_spinning():
     import resource
     starved = Server(preexec=lambda: resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64)))
     socks = [starved.connect() for _ in range(150)]
@@ -441,25 +444,25 @@ def test_without_descriptors_it_neither_spins_nor_dies():
     def answers():
         try:
             return ask(starved, get()).status == 200
-        except AssertionError:                                     # it may still hang up at once
+        except AssertionError:  # The server may still close new connections immediately.
             return False
-    wait_until(answers, what="answers again")
+    wait_until(answers, what="the server to respond again")
     starved.stop()
 
 
-def test_half_open_and_reset_peers_leave_nothing_behind(server):
+def test_half_closed_and_reset_connections_are_cleaned_up(server):
     for _ in range(50):
         sock = server.connect()
         sock.sendall(get(b"/late"))
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-        sock.close()                                               # a reset while the answer is being made
+        sock.close()  # Reset the connection while the response is pending.
     with server.connect() as sock:
         sock.sendall(get())
         sock.shutdown(socket.SHUT_WR)
-        assert Reader(sock).answer().status == 200
+        assert Reader(sock).read_response().status == 200
 
 
-# ---- WebSocket ----
+# WebSocket framing.
 def frame(opcode, payload=b"", final=True, mask=b"\1\2\3\4", reserved=0):
     head = bytes([(0x80 if final else 0) | reserved << 4 | opcode])
     bit = 0x80 if mask is not None else 0
@@ -476,7 +479,7 @@ class Socket(Reader):
     def __init__(self, server, first=b""):
         super().__init__(server.connect())
         self.sock.sendall(handshake() + first)
-        assert self.answer(has_body=False).status == 101
+        assert self.read_response(has_body=False).status == 101
 
     def take(self, length):
         while len(self.data) < length:
@@ -513,7 +516,7 @@ class Socket(Reader):
     (frame(1, b"x" * 600000, final=False) + frame(0, b"x" * 600000), 1009),
     (frame(8, b"\x03\xe8"), 1000), (frame(8, b"\x0f\xa0bye"), 4000), (frame(8), 1005),
 ])
-def test_breaches_of_the_protocol_close_with_their_code(server, data, code):
+def test_websocket_violations_close_with_the_right_code(server, data, code):
     sock = Socket(server)
     try:
         sock.sock.sendall(data)
@@ -522,7 +525,7 @@ def test_breaches_of_the_protocol_close_with_their_code(server, data, code):
     assert sock.close_code() == code
 
 
-def test_messages_right_behind_the_handshake_and_split_anywhere(server):
+def test_frames_may_follow_the_handshake_directly_and_be_split_anywhere(server):
     sock = Socket(server, first=frame(1, b"early"))
     assert sock.frame() == (1, b"early")
     text = "é€𝄞".encode()
@@ -542,7 +545,7 @@ def test_floods_of_fragments_and_pings_are_bounded(server):
     sock.sock.settimeout(2)
     try:
         for _ in range(200):
-            sock.sock.sendall(frame(9, b"p" * 125) * 1000)         # pongs are never read
+            sock.sock.sendall(frame(9, b"p" * 125) * 1000)  # The client never reads the pongs.
     except (socket.timeout, ConnectionResetError, BrokenPipeError):
         pass
     sock.sock.close()
@@ -550,7 +553,7 @@ def test_floods_of_fragments_and_pings_are_bounded(server):
     assert ask(server, get()).status == 200
 
 
-def test_a_socket_that_reads_nothing_is_cut_and_not_buffered_without_end(server):
+def test_websocket_client_that_never_reads_uses_bounded_memory(server):
     before = server.rss_kib()
     sock = Socket(server)
     sock.sock.settimeout(5)
@@ -562,7 +565,7 @@ def test_a_socket_that_reads_nothing_is_cut_and_not_buffered_without_end(server)
     assert server.rss_kib() - before < 60000
 
 
-# ---- noise ----
+# Random input.
 def test_random_bytes_and_mutated_requests(server):
     import random
     rng = random.Random(7)

@@ -1,4 +1,5 @@
-"""Section 1.1 of docs/api.md: one key, one effect, one answer, on any coordinator, in any term."""
+"""Tests that requests with the same Idempotency-Key take effect once and get the same response, on any coordinator and
+across leader changes."""
 import threading
 import time
 
@@ -22,39 +23,40 @@ def is_replay(answer, first):
         assert answer.headers.get(name) == first.headers.get(name)
 
 
-def test_a_repetition_gets_the_first_answer_word_for_word(api):
-    name, keyed = unique("c").replace("-", "_"), key()
+def test_retry_replays_the_first_response(api):
+    name, key_header = unique("c").replace("-", "_"), key()
     body = dict(CONNECTOR, name=name)
-    first = api.post("connectors", body, headers=keyed)
+    first = api.post("connectors", body, headers=key_header)
     assert first.status == 201
-    is_replay(api.post("connectors", body, headers=keyed), first)
-    assert api.post("connectors", body).status == 200                        # without the key it is there already
+    is_replay(api.post("connectors", body, headers=key_header), first)
+    # Without the key, the response is 200 because the connector already exists.
+    assert api.post("connectors", body).status == 200
     assert api.put(f"connectors/{name}", dict(body, description="other")).status == 200
     assert api.delete(f"connectors/{name}").status == 200
-    is_replay(api.post("connectors", body, headers=keyed), first)            # and no second effect
+    is_replay(api.post("connectors", body, headers=key_header), first)  # The replay must not recreate the connector.
     is_error(api.get(f"connectors/{name}"), 404, "connector_not_found")
 
 
 def test_another_body_or_path_under_the_same_key_is_refused(api):
-    name, keyed = unique("c").replace("-", "_"), key()
-    assert api.post("connectors", dict(CONNECTOR, name=name), headers=keyed).status == 201
-    is_error(api.post("connectors", dict(CONNECTOR, name=name, description="x"), headers=keyed), 409, "idempotency_mismatch")
-    is_error(api.post("rebalance", dict(CONNECTOR, name=name), headers=keyed), 409, "idempotency_mismatch")
+    name, key_header = unique("c").replace("-", "_"), key()
+    assert api.post("connectors", dict(CONNECTOR, name=name), headers=key_header).status == 201
+    is_error(api.post("connectors", dict(CONNECTOR, name=name, description="x"), headers=key_header), 409, "idempotency_mismatch")
+    is_error(api.post("rebalance", dict(CONNECTOR, name=name), headers=key_header), 409, "idempotency_mismatch")
     assert api.get(f"connectors/{name}").json["description"] == "first"
 
 
-def test_refusals_are_answers_too(api):
-    keyed = key()
-    first = api.post("pipeline-groups/none/rollback", {"version": 1}, headers=keyed)
+def test_error_responses_are_replayed(api):
+    key_header = key()
+    first = api.post("pipeline-groups/none/rollback", {"version": 1}, headers=key_header)
     is_error(first, 404, "group_not_found")
-    is_replay(api.post("pipeline-groups/none/rollback", {"version": 1}, headers=keyed), first)
+    is_replay(api.post("pipeline-groups/none/rollback", {"version": 1}, headers=key_header), first)
 
 
-def test_what_invites_to_try_again_decides_nothing(fresh, joined):
-    api, keyed = fresh.coordinators[0].api, key()
-    is_error(api.post("pipeline-groups", spec("grp"), headers=keyed), 503, "no_workers_available")
-    joined(fresh.coordinators[0], "w-1")
-    answer = api.post("pipeline-groups", spec("grp"), headers=keyed)
+def test_retryable_errors_are_not_recorded(fresh_cluster, add_worker):
+    api, key_header = fresh_cluster.coordinators[0].api, key()
+    is_error(api.post("pipeline-groups", spec("grp"), headers=key_header), 503, "no_workers_available")
+    add_worker(fresh_cluster.coordinators[0], "w-1")
+    answer = api.post("pipeline-groups", spec("grp"), headers=key_header)
     assert answer.status == 201 and "idempotency-replayed" not in answer.headers
 
 
@@ -63,30 +65,30 @@ def test_malformed_keys_are_refused(api, bad):
     is_error(api.post("connectors", dict(CONNECTOR, name=unique("c").replace("-", "_")), headers={"idempotency-key": bad}), 400, "invalid_parameter")
 
 
-def test_the_key_is_ignored_where_it_means_nothing(api):
-    name, keyed = unique("c").replace("-", "_"), key()
-    assert api.post("connectors", dict(CONNECTOR, name=name), headers=keyed).status == 201
-    answer = api.put(f"connectors/{name}", dict(CONNECTOR, description="new"), headers=keyed)
+def test_key_is_ignored_on_routes_that_do_not_support_it(api):
+    name, key_header = unique("c").replace("-", "_"), key()
+    assert api.post("connectors", dict(CONNECTOR, name=name), headers=key_header).status == 201
+    answer = api.put(f"connectors/{name}", dict(CONNECTOR, description="new"), headers=key_header)
     assert answer.status == 200 and answer.json["description"] == "new"
-    assert api.post("validate", {"source": SOURCE}, headers=keyed).json["valid"] is True
+    assert api.post("validate", {"source": SOURCE}, headers=key_header).json["valid"] is True
 
 
-def test_each_actor_has_keys_of_its_own(keyed):
-    coordinator, mine = keyed.coordinators[0], key("the-same")
+def test_keys_are_scoped_to_the_actor(keyed_cluster):
+    coordinator, mine = keyed_cluster.coordinators[0], key("the-same")
     first = coordinator.api.post("connectors", CONNECTOR, headers=dict(mine))
     other = coordinator.api.post("connectors", CONNECTOR, headers=dict(mine, **{"x-api-key": "k-op"}))
     assert (first.status, other.status) == (201, 200) and "idempotency-replayed" not in other.headers
 
 
-def test_a_repetition_joins_the_first_one_while_it_runs(fresh, joined):
-    api, keyed = fresh.coordinators[0].api, key()
-    worker = joined(fresh.coordinators[0], "w-1", auto=False)
+def test_concurrent_retries_share_one_response(fresh_cluster, add_worker):
+    api, key_header = fresh_cluster.coordinators[0].api, key()
+    worker = add_worker(fresh_cluster.coordinators[0], "w-1", auto=False)
     answers = []
-    callers = [threading.Thread(target=lambda: answers.append(api.post("pipeline-groups?wait=8", spec("grp"), headers=keyed))) for _ in range(3)]
+    callers = [threading.Thread(target=lambda: answers.append(api.post("pipeline-groups?wait=8", spec("grp"), headers=key_header))) for _ in range(3)]
     for caller in callers:
         caller.start()
     assignment = worker.wait("Assign")["assignment"]
-    is_error(api.post("pipeline-groups", spec("other"), headers=keyed), 409, "idempotency_mismatch")
+    is_error(api.post("pipeline-groups", spec("other"), headers=key_header), 409, "idempotency_mismatch")
     worker.report(assignment["pipeline_id"], 1, "running")
     for caller in callers:
         caller.join()
@@ -95,49 +97,50 @@ def test_a_repetition_joins_the_first_one_while_it_runs(fresh, joined):
     assert len(api.get("events?kind=group_created").json["events"]) == 1
 
 
-def test_every_listed_write_takes_a_key(fresh, joined):
-    coordinator = fresh.coordinators[0]
+def test_documented_writes_accept_a_key(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
     api = coordinator.api
     for worker in ("w-1", "w-2"):
-        joined(coordinator, worker)
+        add_worker(coordinator, worker)
     assert api.post("pipeline-groups", spec("grp", worker_affinity="w-1")).status == 201
     assert api.put("pipeline-groups/grp", spec("grp", ("px", "py"))).status == 200
     for path, body, status in [("pipeline-groups/grp/rollback", {"version": 1}, 200), ("pipelines/grp/px/migrate", {"target_worker_id": "w-2"}, None),
                                ("rebalance", None, 200), ("workers/w-1/drain", None, 200), ("workers/w-1/undrain", None, 200)]:
-        keyed = key()
-        first = api.post(path, body, headers=keyed)
+        key_header = key()
+        first = api.post(path, body, headers=key_header)
         assert status is None or first.status == status, first
         before = api.get("/raft/metrics").json["last_log_index"]
-        is_replay(api.post(path, body, headers=keyed), first)
+        is_replay(api.post(path, body, headers=key_header), first)
         assert path == "pipelines/grp/px/migrate" or api.get("/raft/metrics").json["last_log_index"] == before
-        wait_until(lambda: api.get("migrations?active=true").json["total"] == 0, 5, "moves over")
+        wait_until(lambda: api.get("migrations?active=true").json["total"] == 0, 5, "the migrations to finish")
 
 
-def test_any_coordinator_in_any_term(steady, joined):
-    leader = steady.wait_leader()
-    followers = [c for c in steady.coordinators if c is not leader]
-    joined(followers[1], "w-1", incarnation=3)
-    keyed, group = key(), spec("grp")
-    first = followers[0].api.post("pipeline-groups", group, headers=keyed)
+def test_every_coordinator_replays_across_a_leader_change(stable_trio, add_worker):
+    leader = stable_trio.wait_leader()
+    followers = [c for c in stable_trio.coordinators if c is not leader]
+    add_worker(followers[1], "w-1", incarnation=3)
+    key_header, group = key(), spec("grp")
+    first = followers[0].api.post("pipeline-groups", group, headers=key_header)
     assert first.status == 201 and first.json["status"] == "running"
-    for coordinator in steady.coordinators:
-        is_replay(coordinator.api.post("pipeline-groups", group, headers=keyed), first)
+    for coordinator in stable_trio.coordinators:
+        is_replay(coordinator.api.post("pipeline-groups", group, headers=key_header), first)
     leader.kill()
-    answer = wait_until(lambda: (lambda a: a if a.status < 421 else None)(followers[0].api.post("pipeline-groups", group, headers=keyed)), 10)
+    answer = wait_until(lambda: (lambda a: a if a.status < 421 else None)(followers[0].api.post("pipeline-groups", group, headers=key_header)), 10)
     is_replay(answer, first)
     leader.start()
-    wait_until(lambda: leader.raft()["leader_id"], 10, "the returned one knows a leader")
-    is_replay(leader.api.post("pipeline-groups", group, headers=keyed), first)
+    wait_until(lambda: leader.raft()["leader_id"], 10, "the restarted coordinator to find a leader")
+    is_replay(leader.api.post("pipeline-groups", group, headers=key_header), first)
     assert len(leader.api.get("events?kind=group_created&limit=1000").json["events"]) == 1
 
 
-def test_the_leader_dies_between_effect_and_answer(steady, joined):
-    """The group is stored, but waits for its worker: nobody has been answered. The next leader finds the key and goes on."""
-    leader = steady.wait_leader()
-    follower, home = [c for c in steady.coordinators if c is not leader]
-    worker = joined(home, "w-1", auto=False, incarnation=3)
-    keyed, group, answers = key(), spec("grp"), []
-    caller = threading.Thread(target=lambda: answers.append(follower.api.post("pipeline-groups?wait=8", group, headers=keyed)))
+def test_leader_crashes_between_commit_and_response(stable_trio, add_worker):
+    """The leader crashes after storing the group, while the request waits for the worker. The new leader finds the key
+    and completes the request."""
+    leader = stable_trio.wait_leader()
+    follower, home = [c for c in stable_trio.coordinators if c is not leader]
+    worker = add_worker(home, "w-1", auto=False, incarnation=3)
+    key_header, group, answers = key(), spec("grp"), []
+    caller = threading.Thread(target=lambda: answers.append(follower.api.post("pipeline-groups?wait=8", group, headers=key_header)))
     caller.start()
     assignment = worker.wait("Assign")["assignment"]
     leader.kill()
@@ -145,45 +148,45 @@ def test_the_leader_dies_between_effect_and_answer(steady, joined):
     assert answers[0].status == 503 and answers[0].json["code"] == "outcome_unknown"
     wait_until(lambda: follower.raft()["leader_id"] not in (None, leader.id), 10, "another leader")
     worker.report(assignment["pipeline_id"], 1, "running")
-    second = wait_until(lambda: (lambda a: a if a.status < 421 else None)(home.api.post("pipeline-groups", group, headers=keyed)), 10)
+    second = wait_until(lambda: (lambda a: a if a.status < 421 else None)(home.api.post("pipeline-groups", group, headers=key_header)), 10)
     assert second.status == 201 and second.json["status"] == "running" and second.json["version"] == 1
-    again = follower.api.post("pipeline-groups", group, headers=keyed)
+    again = follower.api.post("pipeline-groups", group, headers=key_header)
     assert (again.status, again.body) == (201, second.body) and again.headers["idempotency-replayed"] == "true"
     assert len(follower.api.get("events?kind=group_created&limit=1000").json["events"]) == 1
 
 
-def test_leadership_moves_once_however_often_it_is_asked(steady):
-    leader = steady.wait_leader()
-    follower = next(c for c in steady.coordinators if c is not leader)
-    keyed = key()
-    first = follower.api.post("leader", {}, headers=keyed)
+def test_retried_leadership_transfer_happens_once(stable_trio):
+    leader = stable_trio.wait_leader()
+    follower = next(c for c in stable_trio.coordinators if c is not leader)
+    key_header = key()
+    first = follower.api.post("leader", {}, headers=key_header)
     assert first.status == 200 and first.json["leader_id"] != leader.id
-    for coordinator in steady.coordinators:
-        answer = coordinator.api.post("leader", {}, headers=keyed)
+    for coordinator in stable_trio.coordinators:
+        answer = coordinator.api.post("leader", {}, headers=key_header)
         assert (answer.status, answer.body) == (200, first.body) and answer.headers["idempotency-replayed"] == "true"
     assert follower.raft()["leader_id"] == first.json["leader_id"]
 
 
-def test_keys_survive_a_restart(fresh):
-    coordinator, keyed = fresh.coordinators[0], key()
-    first = coordinator.api.post("connectors", CONNECTOR, headers=keyed)
+def test_keys_survive_a_restart(fresh_cluster):
+    coordinator, key_header = fresh_cluster.coordinators[0], key()
+    first = coordinator.api.post("connectors", CONNECTOR, headers=key_header)
     coordinator.kill()
     coordinator.start()
-    wait_until(lambda: coordinator.raft()["leader_id"], 10, "a leader again")
-    is_replay(coordinator.api.post("connectors", CONNECTOR, headers=keyed), first)
+    wait_until(lambda: coordinator.raft()["leader_id"], 10, "a leader after the restart")
+    is_replay(coordinator.api.post("connectors", CONNECTOR, headers=key_header), first)
 
 
-def test_lost_answers_are_asked_for_elsewhere_and_nothing_happens_twice(steady):
-    """Clients that never believe the first answer, on changing coordinators, while the leader changes."""
-    steady.wait_leader()
+def test_retries_during_leader_changes_take_effect_once(stable_trio):
+    """Clients repeat every write on all coordinators while leadership is transferred twice."""
+    stable_trio.wait_leader()
     count, problems, expected = 60, [], {}
 
     def write(number, answers):
         body = {"name": f"n{number}", "connector_type": "console"}
-        keyed, deadline = key(f"write-{number}"), time.monotonic() + 25
+        key_header, deadline = key(f"write-{number}"), time.monotonic() + 25
         while len(answers) < 2 and time.monotonic() < deadline:
-            for coordinator in steady.coordinators:
-                answer = coordinator.api.post("connectors", body, headers=keyed)
+            for coordinator in stable_trio.coordinators:
+                answer = coordinator.api.post("connectors", body, headers=key_header)
                 if answer.status < 421:
                     answers.append((answer.status, answer.body))
                 elif answer.status not in (421, 503):
@@ -196,14 +199,15 @@ def test_lost_answers_are_asked_for_elsewhere_and_nothing_happens_twice(steady):
     for caller in callers:
         caller.start()
     for _ in range(2):
-        before = steady.wait_leader()
+        before = stable_trio.wait_leader()
         before.api.post("leader", {})
         wait_until(lambda: before.raft()["leader_id"] not in (None, before.id), 5, "another leader")
     for caller in callers:
         caller.join()
     assert problems == []
     assert all(len(answers) >= 2 and len(set(answers)) == 1 and answers[0][0] == 201 for answers in expected.values()), expected
-    api = steady.coordinators[0].api
-    assert api.get("connectors?limit=1000&consistency=strong").json["total"] == count       # this one may have answered none of the last writes
+    api = stable_trio.coordinators[0].api
+    # Use a strong read, because this coordinator may not have applied the last writes yet.
+    assert api.get("connectors?limit=1000&consistency=strong").json["total"] == count
     events = api.get("events?kind=connector_created&limit=1000&consistency=strong").json["events"]
     assert sorted(e["subject"]["id"] for e in events) == sorted(f"n{i}" for i in range(count))

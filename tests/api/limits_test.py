@@ -1,4 +1,4 @@
-"""Section 1.4 of docs/api.md: every limit at its value and one above, on a real coordinator. What is refused changes nothing."""
+"""Tests each API limit on a real coordinator, both at the limit and just above it."""
 import json
 import socket
 
@@ -15,7 +15,7 @@ CAPACITY = {"cpu_cores": 8, "pipelines_running": 0, "max_pipelines": 2000}
 
 @pytest.fixture(scope="module")
 def roomy():
-    """One coordinator with one worker that takes 2,000 pipelines."""
+    """A coordinator with one worker that has capacity for 2,000 pipelines."""
     with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=FLAGS) as cluster:
         worker = ScriptedWorker(cluster.coordinators[0], "w-1", max_pipelines=2000).join()
         wait_status(cluster.coordinators[0].api, "w-1", "ready")
@@ -24,19 +24,19 @@ def roomy():
 
 
 def padded(size):
-    """A body of /validate of exactly this many bytes."""
+    """Return a /validate request body of exactly `size` bytes."""
     empty = len(json.dumps({"source": SOURCE, "pad": ""}))
     body = json.dumps({"source": SOURCE, "pad": "x" * (size - empty)})
     assert len(body) == size
     return body
 
 
-def test_bodies(api):
+def test_body_size(api):
     assert api.post("validate", padded(MIB)).json["valid"] is True
     assert is_error(api.post("validate", padded(MIB + 1)), 413, "body_too_large")["limit_bytes"] == MIB
 
 
-def test_bodies_of_batches(roomy):
+def test_batch_body_size(roomy):
     group = roomy.post("pipeline-groups", spec("batch"))
     assert group.status == 201
     at = '{"events": []}'.ljust(16 * MIB)
@@ -46,7 +46,7 @@ def test_bodies_of_batches(roomy):
 
 
 def raw(api, head):
-    """(status, code or None) of these bytes."""
+    """Send raw bytes. Return the HTTP status and the error code, which is None on success."""
     with socket.create_connection((api.host, api.port), timeout=PATIENCE_S) as connection:
         connection.sendall(head)
         data = b""
@@ -64,40 +64,40 @@ def request(target=b"/health", headers=()):
     return b"GET " + target + b" HTTP/1.1\r\n" + b"".join(h + b"\r\n" for h in (b"Host: h", *headers)) + b"\r\n"
 
 
-def test_urls(api):
-    path = b"/health?x="                       # one that takes any parameter
+def test_url_length(api):
+    path = b"/health?x="  # /health ignores unknown query parameters.
     assert raw(api, request(path + b"y" * (4096 - len(path)))) == (200, None)
     assert raw(api, request(path + b"y" * (4097 - len(path)))) == (414, "url_too_long")
 
 
-def test_one_header(api):
+def test_header_size(api):
     assert raw(api, request(headers=[b"a: " + b"y" * (8192 - 3)])) == (200, None)
     assert raw(api, request(headers=[b"a: " + b"y" * 8192])) == (431, "headers_too_large")
 
 
-def test_all_headers(api):
+def test_total_header_size(api):
     assert raw(api, request(headers=[b"a%02d: " % n + b"y" * 990 for n in range(16)])) == (200, None)
     assert raw(api, request(headers=[b"a%02d: " % n + b"y" * 1090 for n in range(16)])) == (431, "headers_too_large")
 
 
-def test_the_number_of_headers(api):
+def test_header_count(api):
     assert raw(api, request(headers=[b"a%d: y" % n for n in range(63)])) == (200, None)
     assert raw(api, request(headers=[b"a%d: y" % n for n in range(64)])) == (431, "headers_too_large")
 
 
-def test_depth_and_nodes_of_json(api):
-    def deep(levels):                        # the object is one of them
+def test_json_depth_and_node_count(api):
+    def deep(levels):  # The outer object counts as one level.
         return '{"source":"stream A = B","x":' + "[" * (levels - 1) + "]" * (levels - 1) + "}"
     assert api.post("validate", deep(64)).status == 200
     is_error(api.post("validate", deep(65)), 400, "malformed_json")
 
-    def wide(nodes):                         # the object, the source and the list are three of them
+    def wide(nodes):  # The object, the source string and the array count as three nodes.
         return json.dumps({"source": "stream A = B", "x": [0] * (nodes - 3)}, separators=(",", ":"))
     assert api.post("validate", wide(100000)).status == 200
     is_error(api.post("validate", wide(100001)), 400, "malformed_json")
 
 
-def test_names(roomy):
+def test_name_length(roomy):
     good, long = "n" * 128, "n" * 129
     assert roomy.post("pipeline-groups", spec(good, (good,))).status == 201
     is_error(roomy.post("pipeline-groups", spec(long)), 422, "invalid_spec")
@@ -112,7 +112,7 @@ def test_names(roomy):
     assert roomy.delete(f"workers/{good}?force=true").json == {"deleted": True}
 
 
-def test_sources(roomy):
+def test_source_size(roomy):
     filled = SOURCE + "#" * (65536 - len(SOURCE) - 1) + "\n"
     body = spec("long")
     body["pipelines"][0]["source"] = filled
@@ -122,37 +122,37 @@ def test_sources(roomy):
     is_error(roomy.post("pipeline-groups", body), 422, "invalid_spec")
 
 
-def test_pipelines_of_a_group(roomy):
+def test_pipelines_per_group(roomy):
     assert roomy.post("pipeline-groups", spec("full", [f"p{n}" for n in range(1000)])).json["pipeline_count"] == 1000
     is_error(roomy.post("pipeline-groups", spec("over", [f"p{n}" for n in range(1001)])), 422, "invalid_spec")
     assert roomy.delete("pipeline-groups/full").status == 200
 
 
-def test_routes_of_a_group(roomy):
+def test_routes_per_group(roomy):
     route = {"from_pipeline": "_external", "to_pipeline": "px", "event_types": ["A"]}
     assert roomy.post("pipeline-groups", dict(spec("routed"), routes=[route] * 1000)).status == 201
     is_error(roomy.post("pipeline-groups", dict(spec("routes"), routes=[route] * 1001)), 422, "invalid_spec")
 
 
-def test_replicas_of_a_pipeline(roomy):
+def test_replicas_per_pipeline(roomy):
     assert len(roomy.post("pipeline-groups", spec("many", replicas=64)).json["placements"]) == 64
     is_error(roomy.post("pipeline-groups", spec("more", replicas=65)), 422, "invalid_spec")
 
 
-def test_the_length_of_a_connectors_parameter(api):
+def test_connector_parameter_length(api):
     for length, status in ((4096, 201), (4097, 400)):
         answer = api.post("connectors", {"name": f"length{length}", "connector_type": "mqtt", "params": {"host": "h", "password": "p" * length}})
         assert answer.status == status, answer
 
 
-def test_labels_of_a_worker(api):
+def test_labels_per_worker(api):
     body = {"worker_id": "w-labels", "address": "http://10.0.0.7:9000", "api_key": "", "capacity": CAPACITY}
     assert api.post("workers/register", dict(body, labels={f"l{n}": "x" for n in range(32)})).status == 201
     is_error(api.post("workers/register", dict(body, labels={f"l{n}": "x" for n in range(33)})), 400, "invalid_request")
 
 
-def test_the_number_of_connectors(fresh):
-    api = fresh.coordinators[0].api
+def test_connector_count(fresh_cluster):
+    api = fresh_cluster.coordinators[0].api
     assert {api.post("connectors", {"name": f"c{n}", "connector_type": "console"}).status for n in range(1000)} == {201}
     is_error(api.post("connectors", {"name": "c1000", "connector_type": "console"}), 503, "overloaded")
     assert api.get("connectors").json["total"] == 1000
@@ -161,8 +161,8 @@ def test_the_number_of_connectors(fresh):
     assert api.post("connectors", {"name": "c1000", "connector_type": "console"}).status == 201
 
 
-def test_the_number_of_workers(fresh):
-    api = fresh.coordinators[0].api
+def test_worker_count(fresh_cluster):
+    api = fresh_cluster.coordinators[0].api
     body = {"address": "http://10.0.0.7:9000", "api_key": "", "capacity": CAPACITY}
     assert {api.post("workers/register", dict(body, worker_id=f"w{n}")).status for n in range(1000)} == {201}
     is_error(api.post("workers/register", dict(body, worker_id="w1000")), 503, "overloaded")
@@ -170,7 +170,7 @@ def test_the_number_of_workers(fresh):
     assert api.get("workers").json["total"] == 1000
 
 
-def test_versions_of_a_group(roomy):
+def test_versions_per_group(roomy):
     for n in range(22):
         body = spec("versioned")
         body["pipelines"][0]["source"] = f"stream Hot = Reading.where(temperature > {n}.5)\n"
@@ -179,8 +179,8 @@ def test_versions_of_a_group(roomy):
     assert versions == list(range(22, 2, -1))
 
 
-def test_messages_of_a_socket(alone):
-    coordinator = alone.coordinators[0]
+def test_websocket_message_size(shared_cluster):
+    coordinator = shared_cluster.coordinators[0]
     worker = ScriptedWorker(coordinator, "w-size", auto=False).connect()
     empty = len(json.dumps({"type": "Tomorrow", "pad": ""}))
     worker.send({"type": "Tomorrow", "pad": "x" * (MIB - empty)})
@@ -190,14 +190,14 @@ def test_messages_of_a_socket(alone):
     assert worker.wait_closed() == 1009
 
 
-def test_connections_of_one_address(fresh):
-    api = fresh.coordinators[0].api
+def test_connections_per_address(fresh_cluster):
+    api = fresh_cluster.coordinators[0].api
     kept = []
     try:
-        for _ in range(256 - 1):                                   # the client of this test holds one
+        for _ in range(256 - 1):  # The API client already uses one connection.
             kept.append(socket.create_connection((api.host, api.port), timeout=PATIENCE_S))
         assert raw(api, b"") == (503, "overloaded")
     finally:
         for connection in kept:
             connection.close()
-    wait_until(lambda: raw(api, request()) == (200, None), 5, "room again")
+    wait_until(lambda: raw(api, request()) == (200, None), 5, "the server to accept connections again")

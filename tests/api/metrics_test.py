@@ -1,4 +1,4 @@
-"""Section 4.2 of docs/api.md: every name, its type, its labels and its buckets, on real coordinators and a real worker with a broker."""
+"""Checks the name, type, labels and buckets of the Prometheus metrics on real coordinators and workers."""
 import re
 
 import pytest
@@ -32,7 +32,7 @@ perun_pipeline_last_event_timestamp_seconds{group,pipeline} perun_worker_operato
 perun_pipeline_mqtt_connected{group,pipeline,connector}
 perun_pipeline_mqtt_inflight_messages{group,pipeline,connector} perun_pipeline_mqtt_reconnects_total{group,pipeline,connector}
 perun_pipeline_mqtt_session_takeovers_total{group,pipeline,connector} perun_pipeline_mqtt_sessions_lost_total{group,pipeline,connector}"""
-# What appears with its first cause only.
+# Allowed label values. Some series appear only after their first event, so a scrape may contain a subset.
 VALUES = {
     ("perun_cluster_workers", "status"): {"registering", "ready", "draining", "unhealthy", "dead"},
     ("perun_cluster_workers_lost_total", "cause"): {"closed", "pong_timeout", "heartbeat_timeout", "coordinator_gone", "out_of_memory"},
@@ -46,7 +46,7 @@ VALUES = {
 
 
 def expected(table):
-    """name -> (labels, buckets or None)."""
+    """Parse a metric table into a dict of name -> (labels, histogram buckets or None)."""
     found = {}
     for word in table.split():
         name, labels, buckets = re.match(r"([a-z_]+)(?:\{([a-z,]*)\})?([AB]?)$", word).groups()
@@ -77,7 +77,7 @@ def check(scrapes, table):
     for name, (labels, buckets) in expected(table).items():
         kind = "histogram" if buckets else "counter" if name.endswith("_total") else "gauge"
         kinds = {s.types[name] for s in scrapes if name in s.types}
-        assert kinds == {kind}, f"{name}: {kinds or 'missing'}, not {kind}"
+        assert kinds == {kind}, f"{name}: type is {kinds or 'missing'}, expected {kind}"
         samples = [one for s in scrapes for one in s.of(name + "_bucket" if buckets else name)]
         assert samples, f"{name} has no series"
         assert {frozenset(s) - {"le"} for s in samples} == {labels}, name
@@ -91,7 +91,8 @@ def check(scrapes, table):
 
 @pytest.fixture(scope="module")
 def busy():
-    """A cluster in which everything that is counted has happened: a deploy, a move, a loss, events, a forwarded write, a dead letter."""
+    """A cluster with data in all metrics. It has seen a forwarded write, a deployment, a migration, a worker crash,
+    valid events and a dead letter."""
     with Cluster(coordinators=3, workers=2, coordinator_flags=["--heartbeat-interval", "1"]) as cluster:
         follower = next(c for c in cluster.coordinators if c is not cluster.wait_leader())
         cluster.add_mqtt_connector(api=follower.api)
@@ -100,17 +101,18 @@ def busy():
         assert cluster.api().post("pipeline-groups", group).json["status"] == "running"
         target = next(w.id for w in cluster.workers if w.id != cluster.placements()["grp/px"][0])
         move = cluster.api().post("pipelines/grp/px/migrate", {"target_worker_id": target}).json["migration_id"]
-        wait_until(lambda: cluster.api().get(f"migrations/{move}").json["status"] == "completed", 10, "the move")
+        wait_until(lambda: cluster.api().get(f"migrations/{move}").json["status"] == "completed", 10, "the migration to complete")
         cluster.worker(target).kill()
-        for coordinator in cluster.coordinators:         # the series of each change when it applies that
-            wait_until(lambda c=coordinator: c.api.get(f"workers/{target}").json["status"] == "unhealthy", 10, f"the loss on {coordinator.name}")
+        # Each coordinator updates its series only when it applies the log entry.
+        for coordinator in cluster.coordinators:
+            wait_until(lambda c=coordinator: c.api.get(f"workers/{target}").json["status"] == "unhealthy", 10, f"{coordinator.name} to report the worker as unhealthy")
         cluster.survivor = next(w for w in cluster.workers if w.id != target)
         events = Source(cluster.broker.port, ["in/0"]).publish(10)
         events.wait_acked()
         events.client.publish("in/0", b"no json", qos=1).wait_for_publish(5)
         events.close()
 
-        def processed():                 # what is in flight counts as in already
+        def processed():  # events_in includes events that are still in flight.
             shown, own = Scrape(cluster.survivor.api.get("/metrics")).series, (("group", "grp"), ("pipeline", "px"))
             return shown["perun_pipeline_events_in_total", own] - shown["perun_pipeline_events_in_flight", own] == 11
         wait_until(processed, 5, "eleven events")
@@ -118,30 +120,32 @@ def busy():
         yield cluster
 
 
-def test_coordinators(busy):
+def test_coordinator_metrics(busy):
     check([Scrape(c.api.get("/metrics")) for c in busy.coordinators], COORDINATOR)
 
 
-def test_the_prometheus_route_says_the_same(busy):
+def test_prometheus_route_exposes_the_same_metrics(busy):
     one = busy.coordinators[0].api
     assert set(Scrape(one.get("prometheus")).types) == set(Scrape(one.get("/metrics")).types)
 
 
-def test_the_worker(busy):
+def test_worker_metrics(busy):
     shown = Scrape(busy.survivor.api.get("/metrics"))
     check([shown], WORKER)
     own = (("group", "grp"), ("pipeline", "px"))
     assert shown.series["perun_pipeline_up", own] == 1
-    assert 0 < shown.series["process_cpu_seconds_total", ()] % 1         # not only whole seconds
+    assert 0 < shown.series["process_cpu_seconds_total", ()] % 1  # CPU time must include fractions of a second.
     assert shown.series["perun_pipeline_events_in_total", own] == 11
     assert shown.series["perun_pipeline_events_in_total", own] == (
         shown.series["perun_pipeline_events_out_total", own] + shown.series["perun_pipeline_events_filtered_total", own] + 1)
     assert shown.series["perun_pipeline_dead_lettered_total", own + (("reason", "malformed_json"),)] == 1
 
 
-def test_counters_never_fall_and_labels_stay_bounded(busy):
-    api = busy.coordinators[2].api       # it has no worker, so it hears of the one that is left: a series begins with the first such message
-    wait_until(lambda: any(s["route"] == "/internal/v1/telemetry" for s in Scrape(api.get("/metrics")).of("perun_http_requests_total")), 10, "such a message")
+def test_counters_are_monotonic_and_label_cardinality_is_bounded(busy):
+    # This coordinator has no worker, so it receives telemetry from a peer. The first telemetry request creates a
+    # series, which must exist before the comparison.
+    api = busy.coordinators[2].api
+    wait_until(lambda: any(s["route"] == "/internal/v1/telemetry" for s in Scrape(api.get("/metrics")).of("perun_http_requests_total")), 10, "a telemetry request")
 
     def ask(n):
         api.get(f"workers/none-{n}")
@@ -157,15 +161,16 @@ def test_counters_never_fall_and_labels_stay_bounded(busy):
             assert after.series[key] >= value, key
 
 
-def test_each_write_is_timed_on_the_disk_of_every_voter(trio):
+def test_every_voter_records_the_fsync_duration_of_each_write(trio):
     name, written = "perun_cluster_raft_fsync_duration_seconds", 20
 
     def seen():
         return [Scrape(c.api.get("/metrics")).series[name + "_count", ()] for c in trio.coordinators]
     trio.wait_leader()
-    for n in range(written):             # one at a time: who is behind gets several in one write
+    # Wait after each write, because a lagging follower would batch several entries into one fsync.
+    for n in range(written):
         before = seen()
         assert trio.coordinators[0].api.post("connectors", {"name": f"timed_{n}", "connector_type": "console"}).status == 201
-        wait_until(lambda: all(after > start for after, start in zip(seen(), before)), 10, "one more write on each disk")
+        wait_until(lambda: all(after > start for after, start in zip(seen(), before)), 10, "another fsync on each coordinator")
     shown = Scrape(trio.coordinators[0].api.get("/metrics")).series
     assert 0 < shown[name + "_sum", ()] < 3600

@@ -1,4 +1,5 @@
-"""What docker/monitoring shows and alerts on exists: names, labels, data source and targets; and the dashboard is one that Grafana takes."""
+"""Checks that docker/monitoring refers only to existing metrics, labels, data sources and targets, and that the Grafana
+dashboard is well formed."""
 import json
 import re
 import subprocess
@@ -9,14 +10,14 @@ from tests.api.metrics_test import COORDINATOR, WORKER, expected
 from tests.harness.process import ROOT
 
 MONITORING = ROOT / "docker/monitoring"
-OF_TARGETS = {"instance", "job"}         # labels that Prometheus adds to every series
+OF_TARGETS = {"instance", "job"}  # Prometheus adds these labels to every series.
 FUNCTIONS = {"sum", "max", "min", "rate", "increase", "histogram_quantile", "by", "without", "and", "or", "unless", "on", "time"}
 KINDS = {"stat", "timeseries", "gauge", "bargauge", "table"}
 GRID_WIDTH = 24
 
 
 def rules():
-    """(name, expression) of the rules; a record's name has colons."""
+    """Return (name, expression) for each Prometheus rule. The names of recording rules contain colons."""
     text = (MONITORING / "rules.yml").read_text()
     return re.findall(r"- (?:record|alert): (\S+)\n\s+expr: (.+)\n", text)
 
@@ -31,8 +32,9 @@ def expressions():
 
 
 def known():
-    """name as it is asked for -> labels."""
-    found = {"up": set(), "perun_certificate_expiry_timestamp_seconds": {"use"}}         # the latter: tests/process/tls_test.py
+    """Map each series name that a query may use to its labels."""
+    # The certificate metric is checked in tests/process/tls_test.py.
+    found = {"up": set(), "perun_certificate_expiry_timestamp_seconds": {"use"}}
     for name, (labels, buckets) in {**expected(COORDINATOR), **expected(WORKER)}.items():
         if buckets is None:
             found[name] = set(labels)
@@ -45,32 +47,32 @@ def known():
 
 
 @pytest.mark.parametrize("where, expression", expressions(), ids=lambda v: v if " " in v and len(v) < 60 else "")
-def test_an_expression_asks_for_what_is_there(where, expression):
+def test_expression_uses_existing_metrics_and_labels(where, expression):
     names = known()
     assert expression.count("(") == expression.count(")") and expression.count("{") == expression.count("}")
     matched = set(re.findall(r"(\w+)\s*[=!]~?\"", expression))
     grouped = set(re.findall(r"\w+", " ".join(re.findall(r"\b(?:by|without) \(([^)]*)\)", expression))))
     bare = re.sub(r"\{[^}]*\}|\[[^\]]*\]|\b(?:by|without) \([^)]*\)|\"[^\"]*\"", " ", expression)
     asked = set(re.findall(r"[a-zA-Z_][\w:]*", bare)) - FUNCTIONS
-    assert asked and asked <= set(names), f"{where} asks for {sorted(asked - set(names))}"
+    assert asked and asked <= set(names), f"{where} uses unknown metrics {sorted(asked - set(names))}"
     labels = set.union(OF_TARGETS, *(names[n] for n in asked))
-    assert matched | grouped <= labels, f"{where}: {sorted((matched | grouped) - labels)} is no label of {sorted(asked)}"
+    assert matched | grouped <= labels, f"{where}: {sorted(asked)} do not have the labels {sorted((matched | grouped) - labels)}"
 
 
-def test_the_rules_are_all_read():
-    """The expression above finds each of them."""
+def test_all_rules_are_parsed():
+    """The regular expression in rules() must not skip any rule."""
     assert len(rules()) == len(re.findall(r"^\s+- (?:record|alert):", (MONITORING / "rules.yml").read_text(), re.M)) > 5
 
 
-RUNBOOK = ["Users", "Seen by", "First", "Then", "Never", "Drill"]
+RUNBOOK = ["Impact", "Diagnosis", "First step", "Follow-up", "Caution", "Drill"]
 
 
-def test_each_alert_has_its_runbook_in_the_one_form():
-    """And it names what proves it, which exists; there is no runbook without an alert."""
+def test_each_alert_has_a_runbook_in_the_standard_format():
+    """Each runbook must also belong to an alert and refer to an existing drill or test."""
     text = (MONITORING / "rules.yml").read_text()
-    linked = dict(re.findall(r"- alert: (\w+)\n(?:(?!\s+- ).*\n)*?\s+runbook: docs/runbooks\.md#(\w+)\n", text))
+    linked = dict(re.findall(r"- alert: (\w+)\n(?:(?!\s+- ).*\n)*?\s+runbook: docs/operations/runbooks\.md#(\w+)\n", text))
     alerts = re.findall(r"- alert: (\w+)", text)
-    sections = dict(re.findall(r"^## (\w+)\n(.*?)(?=^## )", (ROOT / "docs/runbooks.md").read_text(), re.M | re.S))
+    sections = dict(re.findall(r"^## (\w+)\n(.*?)(?=^## )", (ROOT / "docs/operations/runbooks.md").read_text(), re.M | re.S))
     assert {name: name.lower() for name in alerts} == linked and set(alerts) == set(sections)
     listed = subprocess.run([ROOT / "tests/drills/run", "list"], capture_output=True, text=True, check=True).stdout
     drills = set(re.findall(r"^(\S+) +n +\d", listed, re.M))
@@ -80,14 +82,14 @@ def test_each_alert_has_its_runbook_in_the_one_form():
         assert proofs and all(proof in drills or (ROOT / proof).exists() for proof in proofs), (name, proofs)
 
 
-def test_an_alert_on_one_of_many_says_which():
+def test_alert_summary_includes_the_grouping_labels():
     text = (MONITORING / "rules.yml").read_text()
     for expression, summary in re.findall(r"- alert: \w+\n\s+expr: (.+)\n(?:(?!\s+- ).*\n)*?\s+summary: \"(.+)\"", text):
         for label in re.findall(r"\w+", "".join(re.findall(r"\bby \(([^)]*)\)", expression))):
             assert label == "le" or f"$labels.{label} " in summary, (label, summary)
 
 
-def test_the_dashboard_is_one_that_grafana_takes():
+def test_grafana_dashboard_is_well_formed():
     board = dashboard()
     source = re.search(r"uid: ([\w-]+)", (MONITORING / "grafana/provisioning/datasources/prometheus.yml").read_text())[1]
     assert board["uid"] and board["title"] and isinstance(board["schemaVersion"], int)
@@ -101,11 +103,11 @@ def test_the_dashboard_is_one_that_grafana_takes():
         at = panel["gridPos"]
         assert at["w"] > 0 and at["h"] > 0 and at["x"] >= 0 and at["x"] + at["w"] <= GRID_WIDTH, panel["title"]
         for cell in [(x, y) for x in range(at["x"], at["x"] + at["w"]) for y in range(at["y"], at["y"] + at["h"])]:
-            assert cell not in taken, f"{panel['title']} lies on {taken[cell]}"
+            assert cell not in taken, f"{panel['title']} overlaps {taken[cell]}"
             taken[cell] = panel["title"]
 
 
-def test_what_is_provisioned_is_what_the_compose_file_mounts():
+def test_provisioning_matches_the_compose_file():
     compose = (ROOT / "docker/docker-compose.yml").read_text()
     provider = (MONITORING / "grafana/provisioning/dashboards/perun.yml").read_text()
     path = re.search(r"path: (\S+)", provider)[1]

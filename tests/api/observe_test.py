@@ -1,4 +1,4 @@
-"""Sections 3.5 and 4 of docs/api.md: health, metrics, history, scaling."""
+"""Tests the coordinator's routes for health, metrics, event history and scaling recommendations."""
 import http.client
 import json
 import re
@@ -21,8 +21,8 @@ perun_cluster_forwarded_requests_total perun_cluster_storage_bytes perun_build_i
 perun_http_connections process_resident_memory_bytes process_cpu_seconds_total process_open_fds process_max_fds process_start_time_seconds""".split()
 
 
-def test_health_without_workers(fresh):
-    body = fresh.coordinators[0].api.get("/health").json
+def test_health_without_workers(fresh_cluster):
+    body = fresh_cluster.coordinators[0].api.get("/health").json
     assert body.pop("uptime_seconds") >= 0 and re.match(r"[0-9a-f-]{36}$", body.pop("cluster_id"))
     assert isinstance(body.pop("version"), str) and "last_health_sweep" in body
     body.pop("last_health_sweep")
@@ -31,14 +31,14 @@ def test_health_without_workers(fresh):
                     "active_migrations": 0, "total_events_processed": 0}
 
 
-def test_health_words(fresh, joined):
-    coordinator = fresh.coordinators[0]
+def test_health_status_reflects_the_workers(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
 
     def word():
         return coordinator.api.get("/health").json["status"]
-    joined(coordinator, "w-1")
+    add_worker(coordinator, "w-1")
     assert word() == "healthy"
-    second = joined(coordinator, "w-2")
+    second = add_worker(coordinator, "w-2")
     second.close()
     wait_until(lambda: word() == "degraded", 5, "degraded")
     body = coordinator.api.get("/health").json
@@ -47,19 +47,21 @@ def test_health_words(fresh, joined):
     assert word() == "critical"
 
 
-def test_a_process_that_stood_still_says_so_once(fresh):
-    coordinator = fresh.coordinators[0]
+def test_livez_fails_once_after_a_stall(fresh_cluster):
+    coordinator = fresh_cluster.coordinators[0]
     with socket.create_connection((coordinator.api.host, coordinator.port), timeout=30) as asking:
-        assert coordinator.api.get("/livez").status == 200                 # so it is accepted, and read in the first turn afterwards
+        # This round trip ensures that the first connection is accepted. Its request is then read in the first loop
+        # iteration after the stall.
+        assert coordinator.api.get("/livez").status == 200
         coordinator.process.signal(signal.SIGSTOP)
         try:
             asking.sendall(b"GET /livez HTTP/1.1\r\nhost: c1\r\nconnection: close\r\n\r\n")
-            time.sleep(2.3)                      # the fault itself: longer than the 2 s that are let pass
+            time.sleep(2.3)  # Stall for longer than the 2 s that /livez tolerates.
         finally:
             coordinator.process.signal(signal.SIGCONT)
         answer = b"".join(iter(lambda: asking.recv(65536), b""))
     assert answer.startswith(b"HTTP/1.1 503 ") and b'"status":"failed"' in answer and b'"name":"event_loop","ok":false' in answer
-    wait_until(lambda: coordinator.api.get("/livez").status == 200, 10, "alive again")
+    wait_until(lambda: coordinator.api.get("/livez").status == 200, 10, "/livez to recover")
 
 
 def test_ready_livez_readyz(api):
@@ -71,18 +73,18 @@ def test_ready_livez_readyz(api):
 
 
 def file_sizes(folder):
-    """(log, snapshots), in bytes."""
+    """Return the total sizes of the log files and of the snapshot files, in bytes."""
     files = [path for path in folder.rglob("*") if path.is_file()]
     return tuple(sum(path.stat().st_size for path in files if path.name.startswith("snapshot") == is_snapshot) for is_snapshot in (False, True))
 
 
-def test_the_storage_metric_is_the_size_of_the_files(fresh):
-    coordinator = fresh.coordinators[0]
+def test_the_storage_metric_is_the_size_of_the_files(fresh_cluster):
+    coordinator = fresh_cluster.coordinators[0]
     for n in range(20):
         assert coordinator.api.post("connectors", {"name": f"c{n}", "connector_type": "http", "params": {"url": "http://h/" + "x" * 1000}}).status == 201
 
     def shown():
-        """What the metric says, if no file changed meanwhile."""
+        """Return the file sizes and the metric values, or None if a file changed during the scrape."""
         before = file_sizes(coordinator.data_dir)
         lines = dict(line.rsplit(" ", 1) for line in coordinator.api.get("/metrics").body.decode().splitlines() if "storage_bytes{" in line)
         sizes = tuple(float(lines[f'perun_cluster_storage_bytes{{kind="{kind}"}}']) for kind in ("log", "snapshot"))
@@ -96,12 +98,12 @@ def test_raft_metrics_and_raft(api):
     assert (body["id"], body["state"], body["current_leader"], body["membership"]) == (1, "Leader", 1, "voters 1")
     assert body["last_applied"]["leader_id"] == {"term": body["current_term"], "node_id": 1} and body["last_applied"]["index"] > 0
     assert set(body) == {"id", "state", "current_term", "current_leader", "last_applied", "last_log_index", "membership", "commit_index", "snapshot_index"}
-    raft = wait_until(lambda: (shown := api.get("raft").json)["nodes"] and shown, 10, "the member list, which the first leader writes")
+    raft = wait_until(lambda: (shown := api.get("raft").json)["nodes"] and shown, 10, "the first leader to write the member list")
     assert raft["enabled"] is True and raft["this_node_id"] == 1 and raft["leader_id"] == 1
     assert raft["nodes"] == [{"id": 1, "address": api.url, "role": "leader", "is_current": True}]
 
 
-def test_members_of_a_group_of_one(api):
+def test_members_of_a_single_node_cluster(api):
     body = wait_until(lambda: (shown := api.get("members").json)["members"] and shown, 10, "the member list")
     assert (body["total"], body["leader_id"], body["quorum"], body["failures_tolerated"]) == (1, 1, 1, 0)
     member = api.get("members/1").json
@@ -115,7 +117,7 @@ def test_members_of_a_group_of_one(api):
     is_error(api.post("leader", {"node_id": "x"}), 400, "invalid_request")
 
 
-def test_every_metric_has_its_name(api):
+def test_all_metrics_are_exposed(api):
     api.get("workers")
     answer = api.get("/metrics")
     assert answer.status == 200 and answer.headers["content-type"].startswith("text/plain; version=0.0.4")
@@ -128,9 +130,9 @@ def test_every_metric_has_its_name(api):
         assert re.match(r'(# (HELP|TYPE) .+|[a-z_]+(\{([a-z_]+="[^"]*",?)+\})? [-+0-9.eInfNa]+)$', line), line
 
 
-def test_summary(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    joined(coordinator, "w-1")
+def test_summary(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    add_worker(coordinator, "w-1")
     coordinator.api.post("pipeline-groups", spec("grp"))
     assert coordinator.api.get("summary").json == {
         "total_workers": 1, "healthy_workers": 1, "unhealthy_workers": 0, "draining_workers": 0, "total_pipeline_groups": 1,
@@ -138,10 +140,10 @@ def test_summary(fresh, joined):
         "errors": 0, "rejected": 0, "missing": 0, "unaccounted": 0, "repeated": 0, "lost": 0}
 
 
-def test_the_history_is_told_in_pages_that_never_split_an_index(fresh, joined):
-    coordinator = fresh.coordinators[0]
+def test_history_pages_never_split_a_log_index(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
     api = coordinator.api
-    joined(coordinator, "w-1")
+    add_worker(coordinator, "w-1")
     api.post("pipeline-groups", spec("grp", ("px", "py")), headers={"x-request-id": "r-1"})
     everything = api.get("events?limit=1000").json
     assert everything["truncated"] is False and everything["next_since"] == everything["last_index"] == everything["events"][-1]["index"]
@@ -171,7 +173,7 @@ def test_the_history_is_told_in_pages_that_never_split_an_index(fresh, joined):
 
 
 def read_events(response, count):
-    """The first `count` server-sent events: (id, event, data)."""
+    """Read `count` server-sent events and return them as (id, event, data) tuples."""
     found, current = [], {}
     while len(found) < count:
         line = response.readline().decode().rstrip("\n")
@@ -194,10 +196,10 @@ def open_stream(api, query="", headers=None):
     return connection, response
 
 
-def test_the_history_as_a_stream(fresh, joined):
-    coordinator = fresh.coordinators[0]
+def test_history_stream_can_be_resumed(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
     connection, response = open_stream(coordinator.api)
-    joined(coordinator, "w-1")
+    add_worker(coordinator, "w-1")
     index, kind, data = read_events(response, 1)[0]
     assert kind == data["kind"] == "worker_registered" and index == data["index"] and data["subject"] == {"type": "worker", "id": "w-1"}
     connection.close()
@@ -209,10 +211,10 @@ def test_the_history_as_a_stream(fresh, joined):
     is_error(coordinator.api.get("events/stream?since=x"), 400, "invalid_parameter")
 
 
-def test_of_events_that_one_change_brings_the_last_one_has_the_id(fresh, joined):
-    """Who resumes at an id has everything up to it."""
-    coordinator = fresh.coordinators[0]
-    joined(coordinator, "w-1", address="http://127.0.0.1:9")
+def test_only_the_last_event_of_a_log_entry_has_an_id(fresh_cluster, add_worker):
+    """A client that resumes from an id must have received all events of that log entry."""
+    coordinator = fresh_cluster.coordinators[0]
+    add_worker(coordinator, "w-1", address="http://127.0.0.1:9")
     connection, response = open_stream(coordinator.api)
     assert coordinator.api.post("pipeline-groups?wait=0", spec("grp", ("px", "py"))).status == 201
     events = read_events(response, 3)
@@ -221,9 +223,9 @@ def test_of_events_that_one_change_brings_the_last_one_has_the_id(fresh, joined)
     connection.close()
 
 
-def test_counters_come_each_second_and_only_those_that_have_changed(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    worker = joined(coordinator, "w-1", address="http://127.0.0.1:9")
+def test_stream_sends_only_changed_counters(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    worker = add_worker(coordinator, "w-1", address="http://127.0.0.1:9")
     assert coordinator.api.post("pipeline-groups", spec("grp", ("px", "py"))).status == 201
 
     def count(**events_in):
@@ -244,15 +246,15 @@ def test_counters_come_each_second_and_only_those_that_have_changed(fresh, joine
     connection.close()
 
 
-def test_operators_are_null_in_the_stream_while_nobody_knows_them(fresh, joined):
-    coordinator = fresh.coordinators[0]
+def test_stream_sends_null_operators_when_they_are_unavailable(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
     is_error(coordinator.api.get("events/stream?operators=px"), 400, "invalid_parameter")
     with socket.create_server(("127.0.0.1", 0)) as mute:
         mute.settimeout(PATIENCE_S)
-        joined(coordinator, "w-1", address=f"http://127.0.0.1:{mute.getsockname()[1]}")
+        add_worker(coordinator, "w-1", address=f"http://127.0.0.1:{mute.getsockname()[1]}")
         assert coordinator.api.post("pipeline-groups", spec("grp", ("px",))).status == 201
         connection, response = open_stream(coordinator.api, "?operators=grp/px")
-        with mute.accept()[0] as question:                            # the reader leaves while the worker is asked
+        with mute.accept()[0] as question:  # The client disconnects while the request to the worker is in flight.
             response.close()
             connection.close()
             question.settimeout(PATIENCE_S)
@@ -265,7 +267,7 @@ def test_operators_are_null_in_the_stream_while_nobody_knows_them(fresh, joined)
         connection.close()
 
 
-def test_the_stream_of_a_follower_has_the_members_as_the_leader_sees_them_and_says_when_there_is_none(trio):
+def test_follower_stream_relays_the_member_list_and_flags_it_stale_without_a_leader(trio):
     leader = trio.wait_leader()
     follower, other = (c for c in trio.coordinators if c is not leader)
     connection, response = open_stream(follower.api, "?members=true")
@@ -273,35 +275,35 @@ def test_the_stream_of_a_follower_has_the_members_as_the_leader_sees_them_and_sa
     def members():
         _, kind, data = read_events(response, 1)[0]
         return data if kind == "members" else {}
-    wait_until(lambda: [m["lag"] for m in members().get("members", [])] == [0, 0, 0], 60, "what only the leader knows")
+    wait_until(lambda: [m["lag"] for m in members().get("members", [])] == [0, 0, 0], 60, "the replication lag from the leader")
     leader.kill()
     other.kill()
-    wait_until(lambda: "stale_since" in members(), 60, "the word that nobody leads")
+    wait_until(lambda: "stale_since" in members(), 60, "the member list to be marked stale")
     connection.close()
 
 
-def test_a_key_leaves_as_many_streams_as_it_holds(keyed):
+def test_each_key_may_use_half_of_the_remaining_streams(keyed_cluster):
     open_ones = []
     for key, name, most in (("k-view", "eye", 64), ("k-op", "ci", 32), ("k-admin", "root", 16)):
-        api, others = keyed.coordinators[0].api, len(open_ones)
+        api, others = keyed_cluster.coordinators[0].api, len(open_ones)
         open_ones += [open_stream(api, headers={"x-api-key": key}) for _ in range(most)]
         refusal = is_error(api.get("events/stream", headers={"x-api-key": key}), 503, "overloaded")["error"]
-        assert f"{most} with the key '{name}' and {others} with others: close a trace or a dashboard" in refusal
+        assert f"({most} with key '{name}', {others} with other keys). Close a trace or a dashboard" in refusal
 
 
-def test_streams_are_counted(fresh):
-    api = fresh.coordinators[0].api
+def test_stream_count_is_limited(fresh_cluster):
+    api = fresh_cluster.coordinators[0].api
     open_ones = [open_stream(api) for _ in range(64)]
     is_error(api.get("events/stream"), 503, "overloaded")
     open_ones.pop()[0].close()
-    wait_until(lambda: [open_stream(api)], 5, "a free place")
+    wait_until(lambda: [open_stream(api)], 5, "a free stream slot")
 
 
 POLICY = {"min_workers": 2, "max_workers": 10, "up_threshold": 5.0, "down_threshold": 1.0, "cooldown_secs": 60, "webhook_url": None}
 
 
-def test_scaling(fresh, joined):
-    api = fresh.coordinators[0].api
+def test_scaling(fresh_cluster, add_worker):
+    api = fresh_cluster.coordinators[0].api
     advice = api.get("scaling").json
     assert advice.pop("timestamp").endswith("Z")
     assert advice == {"action": "stable", "current_workers": 0, "target_workers": 0, "reason": "No scaling policy configured",
@@ -313,10 +315,10 @@ def test_scaling(fresh, joined):
     assert advice["action"] == "scale_up" and advice["target_workers"] == 2
 
 
-def test_advice_is_posted_to_the_webhook_once_per_cooldown(fresh):
+def test_scaling_webhook_is_called_once_per_cooldown(fresh_cluster):
     port = EventPort()
-    fresh.coordinators[0].api.put("scaling-policy", dict(POLICY, webhook_url=port.url + "/scale", cooldown_secs=3600))
-    path, _, body = wait_until(lambda: port.requests, 5, "the advice")[0]
+    fresh_cluster.coordinators[0].api.put("scaling-policy", dict(POLICY, webhook_url=port.url + "/scale", cooldown_secs=3600))
+    path, _, body = wait_until(lambda: port.requests, 5, "the webhook call")[0]
     assert path == "/scale" and (body["action"], body["target_workers"]) == ("scale_up", 2)
     port.close()
     assert len(port.requests) == 1

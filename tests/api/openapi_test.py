@@ -1,5 +1,7 @@
-"""The APIs describe themselves. That the documents are true shows with every answer of every test of this folder (harness/contract.py); here are those
-that no other test gets."""
+"""Tests the OpenAPI documents.
+
+tests/harness/contract.py validates the responses in all API tests against these documents. This file adds the responses
+that no other test produces."""
 import json
 
 import pytest
@@ -15,7 +17,7 @@ def cluster():
         yield running
 
 
-def test_both_roles_serve_the_description_of_their_api(cluster):
+def test_coordinator_and_worker_serve_their_openapi_documents(cluster):
     for role, api in (("coordinator", cluster.api()), ("worker", cluster.workers[0].api)):
         answer = api.get("/api/v1/openapi.json")
         assert answer.status == 200 and answer.headers["content-type"] == "application/json"
@@ -23,7 +25,7 @@ def test_both_roles_serve_the_description_of_their_api(cluster):
         assert answer.json["info"]["version"] == api.get("/health").json["version"]
 
 
-def test_what_a_pipeline_remembers_and_does(cluster):
+def test_pipeline_trace_and_checkpoint_responses(cluster):
     api = cluster.api()
     assert api.post("pipeline-groups", spec("grp")).json["status"] == "running"
     pipeline_id = api.get("pipelines/grp/px").json["pipeline_id"]
@@ -33,7 +35,7 @@ def test_what_a_pipeline_remembers_and_does(cluster):
     assert api.post("pipelines/grp/px/checkpoint").json["pipeline_id"] == pipeline_id
 
 
-def test_a_spare_comes_and_goes(cluster):
+def test_spare_member_is_added_promoted_and_removed(cluster):
     api = cluster.api()
     added = api.post("members", {"address": f"http://127.0.0.1:{free_port()}", "spare": True})
     assert added.status == 202 and [m["node_id"] for m in added.json["members"]] == [1, 2]

@@ -1,4 +1,4 @@
-"""GET /pipelines/{group}/{pipeline}/operators: places in the program as it is shown, and the counts of a real worker."""
+"""Tests the source positions and counters returned by GET /pipelines/{group}/{pipeline}/operators."""
 from conftest import is_error, spec
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
@@ -15,7 +15,7 @@ stream Rise = A as a -> B where x > a.x as b .within(1m).emit(x: b.x)
 
 
 def written(answer):
-    """(name, the text at its place) of each."""
+    """Return (name, source text at the reported position) for each operator."""
     lines = answer["source"].split("\n")
 
     def offset(line, column):
@@ -23,7 +23,7 @@ def written(answer):
     return [(o["name"], answer["source"][offset(o["line"], o["column"]):offset(o["end_line"], o["end_column"])]) for o in answer["operators"]]
 
 
-def test_places_fit_the_program_without_its_passwords(api):
+def test_positions_match_the_source_with_masked_passwords(api):
     assert api.put("pipeline-groups/placed?wait=0", spec("placed", source=PROGRAM)).status == 201
     answer = api.get("pipelines/placed/px/operators").json
     assert answer["source"] == api.get("pipeline-groups/placed").json["sources"]["px"] == PROGRAM.replace("a long\nsecret", "***")
@@ -37,7 +37,7 @@ def test_places_fit_the_program_without_its_passwords(api):
     is_error(api.get("pipelines/nobody/px/operators"), 404, "group_not_found")
 
 
-def test_of_very_many_the_first_are_listed(api):
+def test_operator_list_is_truncated_at_1000(api):
     for count in 999, 1000, 1001:
         source = "".join(f"stream S{n} = E{'.where(x)' * min(50, count - 50 * n)}\n" for n in range(-(-count // 50)))
         assert api.put(f"pipeline-groups/many-{count}?wait=0", spec(f"many-{count}", source=source)).status == 201
@@ -45,7 +45,7 @@ def test_of_very_many_the_first_are_listed(api):
         assert (len(answer["operators"]), answer["operators_total"]) == (min(count, 1000), count)
 
 
-def test_counts_are_those_of_the_program_that_runs():
+def test_counters_belong_to_the_running_version():
     source = 'stream Hot = Reading.from(mq, topic: "in").emit(t: t).where(t > 1).where(t > 3).to(mq, topic: "out")\nstream Few = Hot.limit(1)\n'
     with Cluster(coordinators=1, workers=1) as cluster:
         api = cluster.api()

@@ -1,4 +1,4 @@
-"""Calls from a coordinator reveal no secret to a listener, and cannot be replayed or answered by it."""
+"""Tests that an eavesdropper cannot read or replay a coordinator's internal requests, or forge their responses."""
 import contextlib
 import http.server
 import threading

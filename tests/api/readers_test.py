@@ -1,4 +1,4 @@
-"""Who may not write cannot hold a coordinator up, by a costly program or by many requests."""
+"""Tests that read-only clients cannot stall a coordinator with expensive programs or request floods."""
 import http.client
 import re
 import socket
@@ -15,7 +15,8 @@ def group(count, source):
 
 
 def answered_before_an_operator(coordinator, sockets, last_bytes):
-    """It finds all of them waiting, the operator last, and tells him itself how many it has answered."""
+    """Queue a request on each socket, followed by an operator request. Return how many requests the coordinator served
+    before the operator's, according to its own metrics."""
     operator = http.client.HTTPConnection("127.0.0.1", coordinator.port, timeout=60)
 
     def ask():
@@ -23,7 +24,7 @@ def answered_before_an_operator(coordinator, sockets, last_bytes):
 
     def answered():
         return sum(map(int, re.findall(rb"^perun_http_requests_total\{.*\} (\d+)$", operator.getresponse().read(), re.M)))
-    ask()                                # so they are accepted
+    ask()  # This round trip ensures that all connections have been accepted.
     before = answered() + 1
     coordinator.process.freeze()
     for one in sockets:
@@ -38,13 +39,14 @@ def answered_before_an_operator(coordinator, sockets, last_bytes):
 
 
 def in_turn(viewer, path, body):
-    """The longer the copy of the process took for the last one, the later is his turn; if that is too late, he is refused."""
-    return wait_until(lambda: (answer := viewer.post(path, body)).status != 503 and answer, 60, "the viewer's turn")
+    """POST as a viewer, retrying on 503. A viewer is throttled in proportion to the run time of the previous forked
+    child, and is rejected if the delay is too long."""
+    return wait_until(lambda: (answer := viewer.post(path, body)).status != 503 and answer, 60, "the viewer's request to be accepted")
 
 
-def test_a_viewers_programs_are_compiled_beside_the_loop(keyed):
-    operator, viewer = (Api(keyed.coordinators[0].url, key) for key in ("k-op", "k-view"))
-    keyed.add_mqtt_connector(url="mqtt://127.0.0.1:9")
+def test_viewer_programs_are_compiled_outside_the_event_loop(keyed_cluster):
+    operator, viewer = (Api(keyed_cluster.coordinators[0].url, key) for key in ("k-op", "k-view"))
+    keyed_cluster.add_mqtt_connector(url="mqtt://127.0.0.1:9")
     for path, body in ("validate", {"source": "stream ("}), ("validate", {}), ("explain", spec("g")), ("explain", spec("g", source="stream (")):
         told = [(a.status, {**a.json, "request_id": None, "compares_passwords": None}) for a in (operator.post(path, body), in_turn(viewer, path, body))]
         assert told[0] == told[1]
@@ -53,19 +55,19 @@ def test_a_viewers_programs_are_compiled_beside_the_loop(keyed):
     assert in_turn(viewer, "validate", {"source": "stream A = B"}).json["valid"]
 
 
-def test_the_search_for_circles_ends(fresh):
+def test_cycle_detection_is_bounded(fresh_cluster):
     """Comparing each of 10,240 sinks with as many sources would exceed the compile limits."""
-    api = fresh.coordinators[0].api
-    fresh.add_mqtt_connector(url="mqtt://127.0.0.1:9")
+    api = fresh_cluster.coordinators[0].api
+    fresh_cluster.add_mqtt_connector(url="mqtt://127.0.0.1:9")
     wanted = group(40, WIDE + '.to(mq, topic: "out")\n')
     wanted["pipelines"][:0] = [{"name": a, "source": f'stream S = B.from(mq, topic: "{a}").to(mq, topic: "{b}")'} for a, b in ("ab", "ba")]
     assert [d["pipeline"] for d in api.post("explain", wanted, timeout=60).json["diagnostics"] if d["code"] == "W040"] == ["a", "b"]
 
 
-def test_the_search_for_circles_knows_where_connectors_lead_now(fresh):
-    api = fresh.coordinators[0].api
-    fresh.add_mqtt_connector(url="mqtt://127.0.0.1:9")
-    fresh.add_mqtt_connector("out", url="mqtt://127.0.0.1:8")
+def test_cycle_detection_uses_the_current_connector_addresses(fresh_cluster):
+    api = fresh_cluster.coordinators[0].api
+    fresh_cluster.add_mqtt_connector(url="mqtt://127.0.0.1:9")
+    fresh_cluster.add_mqtt_connector("out", url="mqtt://127.0.0.1:8")
     assert api.put("pipeline-groups/there?wait=0", group(1, 'stream S = B.from(mq, topic: "b").to(out, topic: "a")') | {"name": "there"}).status == 201
 
     def circles():
@@ -76,9 +78,9 @@ def test_the_search_for_circles_knows_where_connectors_lead_now(fresh):
     assert circles() == circles() == ["there"]
 
 
-def test_a_flood_of_reads_lets_others_pass(keyed):
-    """Else one turn of the loop takes them all, and only then the request behind them, or a heartbeat."""
-    coordinator = keyed.coordinators[0]
+def test_read_flood_does_not_starve_other_clients(keyed_cluster):
+    """If one loop iteration served the whole flood, it would delay other requests and heartbeats."""
+    coordinator = keyed_cluster.coordinators[0]
     assert coordinator.api.put("pipeline-groups/g?wait=0", group(1000, "stream A = B")).status == 201
     for path, key in ("pipeline-groups", "k-view"), ("prometheus", ""):
         sockets = [socket.create_connection(("127.0.0.1", coordinator.port), 60) for _ in range(200)]
@@ -87,13 +89,13 @@ def test_a_flood_of_reads_lets_others_pass(keyed):
     assert Api(coordinator.url, "k-view").get("summary").status == 200
 
 
-def test_a_flood_of_bodies_lets_others_pass(keyed):
-    """Reading a body is a part of the share."""
-    coordinator, body = keyed.coordinators[0], b'{"source":"x","a":[' + b"1," * 200_000 + b"}"
+def test_flood_of_large_bodies_does_not_starve_other_clients(keyed_cluster):
+    """Parsing a body counts against the time budget for read-only clients."""
+    coordinator, body = keyed_cluster.coordinators[0], b'{"source":"x","a":[' + b"1," * 200_000 + b"}"
     sockets = [socket.create_connection(("127.0.0.1", coordinator.port), 60) for _ in range(200)]
     for one in sockets:
         one.sendall(f"POST /api/v1/cluster/trial HTTP/1.1\r\nhost: c\r\nx-api-key: k-view\r\ncontent-type: application/json\r\n"
                     f"content-length: {len(body) + 1}\r\n\r\n".encode() + body)
-    for _ in range(20):                  # so it has taken them in
+    for _ in range(20):  # Give the coordinator enough loop iterations to receive the bodies.
         assert coordinator.api.get("/livez").status == 200
     assert answered_before_an_operator(coordinator, sockets, b"}") < len(sockets)

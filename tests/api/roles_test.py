@@ -1,5 +1,6 @@
-"""Who may do what: every route of the coordinators' and the workers' routes.def, with every kind of key, on real processes. A route that is added is
-tried by itself."""
+"""Tests authorization by calling every coordinator and worker route with every type of key.
+
+The routes are read from routes.def, so new routes are covered automatically."""
 import http.client
 import json
 import re
@@ -15,16 +16,16 @@ from tests.harness.process import ROOT, wait_until
 from tests.harness.seal import sealed_status
 
 SECRET = "a secret of more than sixteen characters"
-KEYS = {"nobody": None, "wrong": "k-wrong", "worker": "k-worker", "viewer": "k-viewer", "operator": "k-operator", "admin": "k-admin", "secret": SECRET}
+KEYS = {"anonymous": None, "wrong": "k-wrong", "worker": "k-worker", "viewer": "k-viewer", "operator": "k-operator", "admin": "k-admin", "secret": SECRET}
 RANKS = {"VIEWER": ("viewer", "operator", "admin"), "OPERATOR": ("operator", "admin"), "ADMIN": ("admin",),
          "WORKER": ("worker", "admin")}
 REGISTRATION = {"worker_id": "w-rest", "address": "http://127.0.0.1:1", "api_key": "", "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 1}}
 
 
 def routes(path, row):
-    """(method, path, role, flags) of each row of a table."""
+    """Return (method, path, role, flags) for each row of a routes.def file."""
     found = re.findall(row, (ROOT / path).read_text(), re.M)
-    assert len(found) == (ROOT / path).read_text().count("\nX("), "a row that this test does not understand"
+    assert len(found) == (ROOT / path).read_text().count("\nX("), "cannot parse all rows of routes.def"
     return [(method, re.sub(r"\{\w+\}", "w-rest", pattern.replace("CLUSTER ", "/api/v1/cluster").replace('"', "")), role, flags)
             for method, pattern, role, flags in found]
 
@@ -45,7 +46,7 @@ def guarded(tmp_path_factory):
 
 
 def status_of(api, method, path, key):
-    """Streams have no end: only the head of the answer is read."""
+    """Return the HTTP status without reading the body, because a stream never ends."""
     connection = http.client.HTTPConnection(api.host, api.port, timeout=20)
     body = None if method in ("GET", "DELETE") else json.dumps(REGISTRATION if path.endswith("/register") else {})
     path += "?epoch=1&for=2&from=0&ticket=none" if path.endswith("/state") else ""
@@ -56,12 +57,12 @@ def status_of(api, method, path, key):
 
 
 def expected(role, flags, who):
-    """401, 403, or 0: it is let in, whatever it then is told."""
+    """Return the expected rejection status (401 or 403), or 0 if the caller is authorized."""
     if "ROUTE_PEER" in flags:
         return 403
     if role == "NONE" or who in RANKS[role]:
         return 0
-    return 401 if who in ("nobody", "wrong", "secret") else 403
+    return 401 if who in ("anonymous", "wrong", "secret") else 403
 
 
 def test_every_route_of_a_coordinator_with_every_key(guarded):
@@ -73,7 +74,7 @@ def test_every_route_of_a_coordinator_with_every_key(guarded):
             if (status if status in (401, 403) else 0) != expected(role, flags, who):
                 wrong.append((method, path, who, status))
     assert wrong == []
-    assert Api(api.url, "k-viewer").post("rebalance", {}).json["error"] == "This takes the key of an operator, not of a viewer"
+    assert Api(api.url, "k-viewer").post("rebalance", {}).json["error"] == "This request requires an operator key, but a viewer key was given"
 
 
 def test_the_cluster_secret_opens_peer_routes_only(guarded):
@@ -85,7 +86,8 @@ def test_the_cluster_secret_opens_peer_routes_only(guarded):
 
 
 def test_every_route_of_a_worker_with_every_key(guarded):
-    """Its key is its own: those of the cluster mean nothing to it. What pipelines remember is given for a ticket, and for no key."""
+    """A worker accepts only its own key, not the cluster's keys. The state route requires a ticket and accepts no
+    key."""
     wrong = []
     for method, path, role, _ in OF_WORKERS:
         for who, key in KEYS.items():
@@ -97,7 +99,7 @@ def test_every_route_of_a_worker_with_every_key(guarded):
 
 
 def refused(guarded, code, **options):
-    """A worker that is not let in, and why."""
+    """Assert that a worker's Identify is rejected with `code`, and return the error message."""
     worker = ScriptedWorker(guarded.coordinators[0], **options)
     worker.send(worker.identify)
     error = worker.wait("Error")
@@ -106,15 +108,15 @@ def refused(guarded, code, **options):
     return error["message"]
 
 
-def test_a_worker_is_taken_over_by_nobody_and_keeps_its_id(guarded):
+def test_worker_id_cannot_be_hijacked(guarded):
     before = guarded.api().get("workers/w1").json
     later = before["incarnation"] + 1000
     assert refused(guarded, "forbidden", worker_id="b-1", key="k-worker") == "The key is for worker w*, not for b-1"
     for who in ("operator", "viewer"):
-        assert "role worker" in refused(guarded, "forbidden", worker_id="w1", key=f"k-{who}", incarnation=later, address=before["address"])
+        assert "Use a key with the worker role" in refused(guarded, "forbidden", worker_id="w1", key=f"k-{who}", incarnation=later, address=before["address"])
     for key in ("k-worker", "k-admin"):
         assert before["address"] in refused(guarded, "worker_in_use", worker_id="w1", key=key, incarnation=later)
-    assert "set the clocks" in refused(guarded, "invalid_request", worker_id="w-new", key="k-worker", incarnation=2 ** 53 - 1)
+    assert "Synchronize the clocks" in refused(guarded, "invalid_request", worker_id="w-new", key="k-worker", incarnation=2 ** 53 - 1)
     assert "without a path" in refused(guarded, "invalid_request", worker_id="w-new", key="k-worker", address="http://10.0.0.1/admin?x=")
     body = {**REGISTRATION, "worker_id": "w1"}
     is_error(Api(guarded.api().url, "k-worker").post("workers/register", body), 409, "worker_in_use")
@@ -123,8 +125,8 @@ def test_a_worker_is_taken_over_by_nobody_and_keeps_its_id(guarded):
     assert (after["status"], after["incarnation"], after["address"]) == ("ready", before["incarnation"], before["address"])
 
 
-def test_a_key_of_operators_becomes_one_of_workers_and_nothing_restarts(tmp_path):
-    """Follows the procedure in docs/operating.md."""
+def test_operator_key_becomes_a_worker_key_without_a_worker_restart(tmp_path):
+    """Follows the documented procedure for giving workers their own role."""
     def write_keys(**of_workers):
         keys = [{"key": "k-admin", "role": "admin"}, {"key": "k-other", "role": "operator"}, {"key": "k-plant", **of_workers}]
         (tmp_path / "keys").write_text(json.dumps({"keys": keys}))
@@ -132,8 +134,8 @@ def test_a_key_of_operators_becomes_one_of_workers_and_nothing_restarts(tmp_path
     with Cluster(coordinators=1, workers=1, broker=False, key="k-admin", worker_flags=["--api-key", "k-plant"],
                  coordinator_flags=[*FLAGS, "--api-keys", str(tmp_path / "keys")]) as cluster:
         coordinator = cluster.coordinators[0]
-        coordinator.process.wait_line("no key has the role worker")
-        assert "belongs to another key" in refused(cluster, "forbidden", worker_id="w1", key="k-other")
+        coordinator.process.wait_line("no API key has the worker role")
+        assert "was registered with a different API key" in refused(cluster, "forbidden", worker_id="w1", key="k-other")
         write_keys(role="worker", workers="*")
         coordinator.process.signal(signal.SIGHUP)
         wait_until(lambda: Api(coordinator.url, "k-plant").get("workers").status == 403, what="the new role")
@@ -144,12 +146,12 @@ def test_a_key_of_operators_becomes_one_of_workers_and_nothing_restarts(tmp_path
         cluster.wait_workers_ready()
 
 
-def test_a_second_process_with_an_id_comes_in_when_the_first_one_has_ended(guarded):
+def test_second_process_with_the_same_id_registers_after_the_first_exits(guarded):
     first, second = guarded.workers[0], type(guarded.workers[0])(guarded, "w1", guarded.coordinators[0], ["--api-key", "k-worker"])
     second.start()
     try:
-        second.process.wait_line("is in use by the process at " + first.url)
+        second.process.wait_line("is in use by a running process at " + first.url)
         first.kill()
-        wait_until(lambda: guarded.api().get("workers/w1").json["address"] == second.url, what="the second process to be w1")
+        wait_until(lambda: guarded.api().get("workers/w1").json["address"] == second.url, what="the second process to register as w1")
     finally:
         second.process.stop()

@@ -1,4 +1,4 @@
-"""A coordinator whose every message a test decides: the other end of a real worker's control connection and nothing behind it."""
+"""A fake coordinator that lets a test script the control protocol messages sent to a real worker."""
 import base64
 import hashlib
 import json
@@ -25,7 +25,7 @@ def frame(payload, opcode=1, final=True):
 
 
 class ScriptedCoordinator(ScriptedPeer):
-    """`received` holds what workers said, over all connections."""
+    """Accepts control connections. `received` lists the worker messages from all connections."""
 
     def __init__(self, acknowledges=True):
         super().__init__()
@@ -33,7 +33,8 @@ class ScriptedCoordinator(ScriptedPeer):
         self.sessions = 0
         self.connection = None
         self._send_lock = threading.Lock()
-        self.listener = socket.create_server(("127.0.0.1", free_port()))              # its own while nobody listens there, too
+        # free_port() keeps the port reserved even while the listener is closed.
+        self.listener = socket.create_server(("127.0.0.1", free_port()))
         self.url = f"http://127.0.0.1:{self.listener.getsockname()[1]}"
         threading.Thread(target=self._accept, daemon=True).start()
 
@@ -79,9 +80,9 @@ class ScriptedCoordinator(ScriptedPeer):
             if first & 0x0f == 8:
                 return
             if first & 0x0f == 1:
-                self._take(json.loads(data))
+                self._handle_message(json.loads(data))
 
-    def _take(self, message):
+    def _handle_message(self, message):
         kind = message["type"]
         if kind == "Ping":
             self.send({"type": "Pong"})
@@ -111,13 +112,13 @@ class ScriptedCoordinator(ScriptedPeer):
     def wait_sessions(self, count, timeout=PATIENCE_S):
         self._wait_for(lambda: self.sessions >= count, f"{count} sessions", timeout)
 
-    def leave(self):
-        """Nobody answers from now on."""
+    def disconnect(self):
+        """Drop the connection and stop accepting new ones."""
         self.listener.shutdown(socket.SHUT_RDWR)
         self.connection.shutdown(socket.SHUT_RDWR)
 
-    def come_back(self):
-        """At the same address."""
+    def listen_again(self):
+        """Listen again at the same address."""
         self.listener = socket.create_server(("127.0.0.1", int(self.url.rsplit(":", 1)[1])))
         threading.Thread(target=self._accept, daemon=True).start()
 

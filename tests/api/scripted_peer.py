@@ -1,4 +1,4 @@
-"""What the scripted ends of the control connection have in common: they keep what the other end says, and a test waits for it."""
+"""Base class of the scripted coordinator and worker. It stores received messages and lets a test wait for them."""
 import threading
 
 from tests.harness.process import PATIENCE_S, WaitTimeout
@@ -10,19 +10,19 @@ class ScriptedPeer:
         self._changed = threading.Condition()
 
     def state(self):
-        """For the text of a failure."""
+        """Describe the connection state for timeout messages."""
         raise NotImplementedError
 
     def wait(self, kind, timeout=PATIENCE_S, since=0, **fields):
-        """The first message of this type at or after position `since` that has these fields."""
+        """Wait for the first message in received[since:] with this type and these fields, and return it."""
         return self._wait_for(lambda: next((m for m in self.received[since:] if m.get("type") == kind and all(m.get(k) == v for k, v in fields.items())), None),
                               f"{kind} {fields}", timeout)
 
     def _wait_for(self, condition, what, timeout):
-        """What condition() returns, as soon as that is true."""
+        """Wait until condition() returns a true value, and return that value."""
         timeout = max(timeout, PATIENCE_S)
         with self._changed:
             found = self._changed.wait_for(condition, timeout)
             if not found:
-                raise WaitTimeout(f"waited {timeout} s in vain for {what}; {self.state()}; got {self.received[-8:]}")
+                raise WaitTimeout(f"timed out after {timeout} s waiting for {what}; {self.state()}; last messages: {self.received[-8:]}")
             return found

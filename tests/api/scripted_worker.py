@@ -1,5 +1,6 @@
-"""A worker whose every message a test decides: the control protocol of section 5 of docs/api.md and nothing behind it. By default it
-does what a good worker does: answers pings, reports `running` for what it is assigned and `stopped` for what is revoked."""
+"""A fake worker that speaks the control protocol but runs no pipelines.
+
+By default it responds to pings, reports assigned pipelines as `running` and reports revoked pipelines as `stopped`."""
 import contextlib
 import http.server
 import json
@@ -17,8 +18,8 @@ class ScriptedWorker(ScriptedPeer):
                  max_pipelines=100):
         super().__init__()
         self.id = worker_id
-        self.auto = auto                  # reports by itself
-        self.is_silent = False            # says nothing at all, not even pings
+        self.auto = auto  # If true, assignments and revocations are confirmed automatically.
+        self.is_silent = False  # If true, the worker sends no pings or pongs.
         self.assigned = {}
         self.closed = None
         self._send_lock = threading.Lock()
@@ -33,7 +34,7 @@ class ScriptedWorker(ScriptedPeer):
         url = coordinator.url.replace("http", "ws") + "/api/v1/cluster/ws"
         self.socket = websocket.create_connection(url, timeout=PATIENCE_S, header=header, suppress_origin=True)
         threading.Thread(target=self._read, daemon=True).start()
-        threading.Thread(target=self._beat, daemon=True).start()
+        threading.Thread(target=self._send_pings, daemon=True).start()
 
     def connect(self):
         self.send(self.identify)
@@ -41,7 +42,7 @@ class ScriptedWorker(ScriptedPeer):
         return self
 
     def join(self):
-        """Identifies and waits until the cluster counts it in."""
+        """Send Identify and wait until the worker is registered."""
         self.connect()
         self.wait("Desired")
         return self
@@ -54,14 +55,14 @@ class ScriptedWorker(ScriptedPeer):
         self.send({"type": "Report", "pipeline_id": pipeline_id, "epoch": epoch, "state": state, **more})
 
     def state(self):
-        return f"{self.id} closed {self.closed}"
+        return f"{self.id} has close code {self.closed}"
 
     def wait_closed(self, timeout=PATIENCE_S):
-        self._wait_for(lambda: self.closed is not None, "its connection to close", timeout)
+        self._wait_for(lambda: self.closed is not None, "the connection to close", timeout)
         return self.closed
 
-    def leave(self, code):
-        """Says with a close frame why it goes."""
+    def disconnect(self, code):
+        """Send a WebSocket close frame with this code."""
         self.auto, self.is_silent = False, True
         self.socket.send_close(code)
 
@@ -73,14 +74,15 @@ class ScriptedWorker(ScriptedPeer):
             pass
 
     def abort(self):
-        """As the kernel does for a killed process."""
+        """Drop the connection without a close frame, as if the process had been killed."""
         self.auto, self.is_silent = False, True
-        connection = self.socket.sock                    # None: closed already
-        assert connection is not None, f"{self.id} is to break its connection, but that has ended ({self.closed}); got {self.received[-8:]}"
-        connection.shutdown(socket.SHUT_RDWR)            # a close alone would wait for the reading thread
+        connection = self.socket.sock  # None if the connection is already closed.
+        assert connection is not None, f"cannot abort {self.id}: connection already closed ({self.closed}); last messages: {self.received[-8:]}"
+        # close() would not take effect while the reader thread is blocked on the socket.
+        connection.shutdown(socket.SHUT_RDWR)
 
-    def _beat(self):
-        """Something every 250 ms, as both sides owe each other."""
+    def _send_pings(self):
+        """Send a Ping every 100 ms to keep the session alive."""
         pause = threading.Event()
         while self.closed is None:
             pause.wait(0.1)
@@ -95,30 +97,31 @@ class ScriptedWorker(ScriptedPeer):
         code = 1006
         try:
             while True:
-                frame = self.socket.recv_frame()         # recv_data() loses a close that it cannot answer
+                frame = self.socket.recv_frame()  # recv_data() would lose a close frame if sending the reply failed.
                 if frame.opcode == websocket.ABNF.OPCODE_CLOSE:
                     code = int.from_bytes(frame.data[:2], "big") if len(frame.data) >= 2 else 1005
                     self.socket.send_close()
                     break
-                with contextlib.suppress(ConnectionError):       # the coordinator has hung up: its last words are still to be read
-                    self._take(json.loads(frame.data))
+                # Keep reading the remaining messages even if the coordinator has disconnected.
+                with contextlib.suppress(ConnectionError):
+                    self._handle_message(json.loads(frame.data))
         except (OSError, websocket.WebSocketException, ValueError):
             pass
         with self._changed:
             self.closed = code
             self._changed.notify_all()
 
-    def _take(self, message):
-        """Who waits for a message goes on when the worker has done its part."""
+    def _handle_message(self, message):
+        """Handle the message before recording it, so that a waiting test resumes only after the worker has replied."""
         try:
-            self._act(message)
+            self._reply(message)
         finally:
             with self._changed:
                 if message["type"] not in ("Pong", "Ping"):
                     self.received.append(message)
                 self._changed.notify_all()
 
-    def _act(self, message):
+    def _reply(self, message):
         kind = message["type"]
         if kind == "Ping" and not self.is_silent:
             self.send({"type": "Pong"})
@@ -146,9 +149,9 @@ class ScriptedWorker(ScriptedPeer):
 
 
 class EventPort:
-    """The HTTP port of a worker as far as injection needs it. `requests` holds (path, key, body)."""
+    """A fake worker HTTP server that accepts injected events. `requests` lists (path, key, body) tuples."""
 
-    def __init__(self, status=200, answer=None, worker_id="w-1"):
+    def __init__(self, status=200, response=None, worker_id="w-1"):
         self.requests = []
         port = self
 
@@ -162,7 +165,7 @@ class EventPort:
                     said = {"accepted": len(body["events"]), "output_events": [{"event_type": e["event_type"], **e["fields"]} for e in body["events"]],
                             "processing_time_us": 1}
                 else:
-                    said = answer or {"accepted": True, "output_events": []}
+                    said = response or {"accepted": True, "output_events": []}
                 data = json.dumps(said).encode()
                 self.send_response(status)
                 self.send_header("content-type", "application/json")

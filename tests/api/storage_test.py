@@ -1,4 +1,4 @@
-"""A disk that fills up: writes are refused before the log cannot be written any more, and taken again when there is room."""
+"""Tests that a coordinator rejects writes before its disk is full, and accepts them again once space is freed."""
 import os
 
 import pytest
@@ -12,7 +12,7 @@ MIB = 2**20
 
 @pytest.fixture
 def small_disk(tmp_path):
-    """A coordinator whose data directory is a file system of 64 MiB that nobody else sees."""
+    """A coordinator whose data directory is on a private 64 MiB file system."""
     port, folder = free_port(2), tmp_path / "data"
     process = Process("c1", [*on_small_disk(folder), binary(), "coordinator", "--port", port, "--data-dir", folder], tmp_path)
     process.start()
@@ -34,27 +34,27 @@ def storage(api):
 
 def test_writes_are_refused_while_the_disk_is_nearly_full(small_disk):
     api = small_disk.api
-    wait_until(lambda: put(api, "before").taken(), 10, "a write")
+    wait_until(lambda: put(api, "before").taken(), 10, "a write to succeed")
     wait_until(lambda: storage(api) == (200, True), 5, "ready")
     disk = os.statvfs(small_disk.disk)
     left = disk.f_bavail * disk.f_frsize
     assert left > 20 * MIB
     with open(f"{small_disk.disk}/filler", "wb") as filler:
         filler.write(bytes(left - 10 * MIB))
-    wait_until(lambda: storage(api) == (503, False), 10, "not ready")
+    wait_until(lambda: storage(api) == (503, False), 10, "the storage check to fail")
     is_error(put(api, "refused"), 503, "storage_full")
     assert "retry-after" in put(api, "refused").headers
     assert [c["name"] for c in api.get("connectors").json["connectors"]] == ["before"]
     small_disk.wait_line("storage_full")
     os.unlink(f"{small_disk.disk}/filler")
-    wait_until(lambda: storage(api) == (200, True), 10, "ready again")
+    wait_until(lambda: storage(api) == (200, True), 10, "the storage check to pass again")
     assert put(api, "after").status == 201
     small_disk.wait_line("storage_free")
     assert small_disk.terminate() == 0
 
 
-def test_nothing_of_the_heap_reaches_the_disk():
-    """glibc fills what malloc returns with 0xa5."""
+def test_uninitialized_memory_is_not_written_to_disk():
+    """With malloc.perturb=90, glibc fills newly allocated memory with 0xa5."""
     with Cluster(coordinators=3, workers=0, broker=False, env={"GLIBC_TUNABLES": "glibc.malloc.perturb=90:glibc.malloc.tcache_count=0"}) as cluster:
         assert cluster.api().get("workers?consistency=strong").status == 200
         assert put(cluster.api(), "c").status == 201

@@ -1,4 +1,4 @@
-"""What workers count: told to all coordinators, and never in the way of what keeps them together."""
+"""Tests that worker counters reach all coordinators without delaying the liveness gossip between coordinators."""
 from conftest import spec, wait_status
 from tests.harness.process import wait_until
 
@@ -22,43 +22,44 @@ def gossip_heard(coordinator):
     return sum(float(line.split()[-1]) for line in lines if line.startswith("perun_http_requests_total") and 'route="/internal/v1/gossip"' in line)
 
 
-def test_a_mass_of_metrics_makes_no_coordinator_look_dead(trio, joined):
+def test_large_telemetry_does_not_trigger_failure_detection(trio, add_worker):
     leader = trio.wait_leader()
     holder, other = [c for c in trio.coordinators if c is not leader]
-    workers = [joined(holder, f"w-{n}", max_pipelines=1) for n in range(WORKERS)]
+    workers = [add_worker(holder, f"w-{n}", max_pipelines=1) for n in range(WORKERS)]
     assert leader.api.post("pipeline-groups", spec("grp", [f"p{n}" for n in range(WORKERS)])).json["status"] == "running"
-    wait_until(lambda: holder.api.get("pipeline-groups/grp").json["status"] == "running", 10, "the holder to know it: it drops counts of what does not run")
+    wait_until(lambda: holder.api.get("pipeline-groups/grp").json["status"] == "running", 10, "the workers' coordinator to see the group running, so that it accepts its counters")
     for worker in workers:
-        told(worker, 7, health(240))                                                          # nearly 1 MB each
+        told(worker, 7, health(240))  # Each heartbeat is nearly 1 MB.
     heard = gossip_heard(leader)
-    wait_until(lambda: gossip_heard(leader) >= heard + 8, 60, "signs of life for longer than any silence or grace")
+    wait_until(lambda: gossip_heard(leader) >= heard + 8, 60, "gossip to continue beyond the failure detection timeouts")
     assert leader.api.get("events?kind=worker_unhealthy").json["events"] == []
-    wait_until(lambda: sorted(len(p["connector_health"]) for p in other.api.get("metrics").json["pipelines"]) == [240] * WORKERS, 60, "all metrics elsewhere")
+    wait_until(lambda: sorted(len(p["connector_health"]) for p in other.api.get("metrics").json["pipelines"]) == [240] * WORKERS, 60, "all metrics to reach the other coordinator")
 
 
-def test_a_pipeline_counts_once_after_its_worker_was_lost(trio, joined):
+def test_pipeline_is_counted_once_after_failover(trio, add_worker):
     def rows(coordinator):
         return [(p["pipeline_name"], p["worker_id"], p["events_in"]) for p in coordinator.api.get("metrics").json["pipelines"]]
-    first = joined(trio.coordinators[0], "w-1")
+    first = add_worker(trio.coordinators[0], "w-1")
     assert trio.api().post("pipeline-groups", spec("grp")).json["status"] == "running"
-    second = joined(trio.coordinators[1], "w-2")
+    second = add_worker(trio.coordinators[1], "w-2")
     told(first, 5)
     for coordinator in trio.coordinators:
         wait_until(lambda c=coordinator: rows(c) == [("px", "w-1", 5)], 10, "the first worker's count")
     first.abort()
     second.wait("Assign")
-    wait_status(trio.coordinators[1].api, "w-1", "unhealthy")          # until it knows of the move, it drops what w-2 counts
+    # The coordinator drops the counters from w-2 until it has applied the failover.
+    wait_status(trio.coordinators[1].api, "w-1", "unhealthy")
     told(second, 3)
     for coordinator in trio.coordinators:
-        wait_until(lambda c=coordinator: rows(c) == [("px", "w-2", 3)], 10, "the second worker's count alone")
+        wait_until(lambda c=coordinator: rows(c) == [("px", "w-2", 3)], 10, "only the second worker's count")
 
 
-def test_every_coordinator_knows_the_memory_of_a_worker_and_the_sums_of_all_counters(trio, joined):
-    worker = joined(trio.coordinators[0], "w-1")
+def test_every_coordinator_reports_worker_memory_and_counter_totals(trio, add_worker):
+    worker = add_worker(trio.coordinators[0], "w-1")
     assert trio.api().post("pipeline-groups", spec("grp", ["a", "b"])).json["status"] == "running"
     counts = {"events_in": 9, "events_out": 8, "events_filtered": 7, "errors": 6, "rejected": 5, "missing": 4, "unaccounted": 3, "repeated": 2, "lost": 1}
     worker.send({"type": "Heartbeat", "events_processed": 18, "pipelines_running": 2, "memory_used_bytes": 30, "memory_limit_bytes": 100,
                  "pipeline_metrics": [{"pipeline_name": name, "group": "grp", **counts} for name in "ab"]})
     for api in (coordinator.api for coordinator in trio.coordinators):
-        wait_until(lambda a=api: a.get("summary").json.items() >= {(key, 2 * n) for key, n in counts.items()}, 30, "the sums")
-        wait_until(lambda a=api: a.get("workers/w-1").json.items() >= {("memory_used_bytes", 30), ("memory_limit_bytes", 100)}, 30, "the memory")
+        wait_until(lambda a=api: a.get("summary").json.items() >= {(key, 2 * n) for key, n in counts.items()}, 30, "the counter totals")
+        wait_until(lambda a=api: a.get("workers/w-1").json.items() >= {("memory_used_bytes", 30), ("memory_limit_bytes", 100)}, 30, "the worker's memory usage")

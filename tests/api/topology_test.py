@@ -1,4 +1,4 @@
-"""Section 3.3 of docs/api.md: topology, moving by hand, rebalancing, dry runs."""
+"""Tests the topology route, manual migration, rebalancing and placement dry runs."""
 import pytest
 
 from conftest import is_error, spec
@@ -6,14 +6,14 @@ from tests.harness.process import wait_until
 
 
 @pytest.fixture
-def pair(fresh, joined):
-    """Group grp with px and py on w-1, and w-2 empty."""
-    fresh.first = joined(fresh.coordinators[0], "w-1", address="http://127.0.0.1:9")
+def pair(fresh_cluster, add_worker):
+    """A cluster in which w-1 runs grp/px and grp/py, and w-2 is idle."""
+    fresh_cluster.first = add_worker(fresh_cluster.coordinators[0], "w-1", address="http://127.0.0.1:9")
     body = spec("grp", ("px", "py"))
     body["routes"] = [{"from_pipeline": "px", "to_pipeline": "py", "event_types": ["A*"]}]
-    fresh.group = fresh.coordinators[0].api.post("pipeline-groups", body).json
-    fresh.second = joined(fresh.coordinators[0], "w-2")
-    return fresh
+    fresh_cluster.group = fresh_cluster.coordinators[0].api.post("pipeline-groups", body).json
+    fresh_cluster.second = add_worker(fresh_cluster.coordinators[0], "w-2")
+    return fresh_cluster
 
 
 def test_topology_names_workers_groups_and_routes(pair):
@@ -30,13 +30,13 @@ def test_topology_names_workers_groups_and_routes(pair):
 
 
 def shown(api):
-    """The different things that the topology and the group say of px: (status, error)."""
+    """Return the set of (status, error) pairs that the topology and group routes report for px."""
     rows = [p for p in api.get("topology").json["groups"][0]["pipelines"] if p["name"] == "px"]
     rows += [p for p in api.get("pipeline-groups/grp").json["placements"] if p["pipeline_name"] == "px"]
     return {(p["status"], p["error"]) for p in rows}
 
 
-def test_what_a_placement_waits_for(pair):
+def test_waiting_placement_shows_its_cause(pair):
     api, worker = pair.coordinators[0].api, pair.first
     px = pair.group["placements"][0]
     since = api.get("events?limit=1000").json["last_index"]
@@ -45,7 +45,7 @@ def test_what_a_placement_waits_for(pair):
     assert api.get("pipeline-groups/grp").json["status"] == "deploying"
     assert api.get("summary").json["active_pipeline_groups"] == 0
     assert api.get("workers/w-1").json["pipelines_running"] == 1
-    worker.report(px["pipeline_id"], 1, "running", seq=4)                    # came late
+    worker.report(px["pipeline_id"], 1, "running", seq=4)  # An out-of-order report must be ignored.
     worker.report(px["pipeline_id"], 1, "starting", error="broker b1:1883: no route", seq=6)
     wait_until(lambda: shown(api) == {("Deploying", "broker b1:1883: no route")}, 5, "the next cause to be shown")
     worker.report(px["pipeline_id"], 1, "running", seq=7)
@@ -56,7 +56,7 @@ def test_what_a_placement_waits_for(pair):
     assert kinds == [("placement_waiting", "grp/px", "broker b1:1883: connection refused"), ("placement_running", "grp/px", "")]
 
 
-def test_a_connector_that_is_not_reached_is_tried_from_another_worker(pair):
+def test_unreachable_connector_is_probed_from_another_worker(pair):
     api = pair.coordinators[0].api
     px = pair.group["placements"][0]
     pair.second.auto = False
@@ -65,30 +65,30 @@ def test_a_connector_that_is_not_reached_is_tried_from_another_worker(pair):
     assert (assignment["pipeline_id"], assignment["epoch"], assignment["hold"], assignment["must_reach"]) == (px["pipeline_id"], 2, True, True)
     pair.second.report(px["pipeline_id"], 2, "starting", error="broker b1:1883: connection refused", connector="mq", seq=1)
     pair.second.wait("Revoke", pipeline_id=px["pipeline_id"])
-    assert api.get("migrations").json["migrations"] == []            # a trial in vain is not told
+    assert api.get("migrations").json["migrations"] == []  # A failed probe is not listed as a migration.
     assert shown(api) == {("Deploying", "broker b1:1883: no route")}
     assert not [m for m in pair.first.received if m["type"] == "Revoke"]
 
 
-def test_a_cause_is_shown_before_it_ever_ran(fresh, joined):
-    api = fresh.coordinators[0].api
-    worker = joined(fresh.coordinators[0], "w-1", auto=False)
+def test_cause_is_shown_before_the_first_start(fresh_cluster, add_worker):
+    api = fresh_cluster.coordinators[0].api
+    worker = add_worker(fresh_cluster.coordinators[0], "w-1", auto=False)
     placement = api.post("pipeline-groups?wait=0", spec("grp", ("px",))).json["placements"][0]
     worker.wait("Assign")
     worker.report(placement["pipeline_id"], 1, "starting")
     worker.report(placement["pipeline_id"], 1, "starting", error="broker b1:1883: connection refused")
     wait_until(lambda: shown(api) == {("Deploying", "broker b1:1883: connection refused")}, 5, "the cause to be shown")
-    worker.report(placement["pipeline_id"], 1, "running")                    # a worker that numbers nothing is believed
-    wait_until(lambda: shown(api) == {("Running", None)}, 5, "it to run")
+    worker.report(placement["pipeline_id"], 1, "running")  # A report without a sequence number is always accepted.
+    wait_until(lambda: shown(api) == {("Running", None)}, 5, "the pipeline to run")
 
 
-def test_a_move_by_hand(pair):
+def test_manual_migration(pair):
     api = pair.coordinators[0].api
     answer = api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-2"})
     assert answer.status == 202 and answer.json["status"] == "started" and answer.json["pipeline"] == "px" and answer.json["group_id"] == pair.group["id"]
     migration_id = answer.json["migration_id"]
     assert answer.headers["location"] == f"/api/v1/cluster/migrations/{migration_id}"
-    done = wait_until(lambda: (m := api.get(f"migrations/{migration_id}").json)["finished_at"] and m, 5, "the end of the move")
+    done = wait_until(lambda: (m := api.get(f"migrations/{migration_id}").json)["finished_at"] and m, 5, "the migration to finish")
     assert (done["pipeline_name"], done["source_worker"], done["target_worker"], done["status"], done["reason"], done["epoch"]) == (
         "px", "w-1", "w-2", "completed", "manual", 2)
     assert api.get(f"migrations/{migration_id}").json["elapsed_ms"] == done["elapsed_ms"]
@@ -98,7 +98,7 @@ def test_a_move_by_hand(pair):
     assert again.status == 200 and again.json["migration_id"] is None and again.json["status"] == "unchanged"
 
 
-def test_what_a_move_needs(pair):
+def test_migration_request_is_validated(pair):
     api = pair.coordinators[0].api
     is_error(api.post("pipelines/none/px/migrate", {"target_worker_id": "w-2"}), 404, "group_not_found")
     is_error(api.post("pipelines/grp/none/migrate", {"target_worker_id": "w-2"}), 404, "pipeline_not_found")
@@ -115,23 +115,23 @@ def test_what_a_move_needs(pair):
     is_error(api.get("migrations?active=perhaps"), 400, "invalid_parameter")
 
 
-def test_targets_that_cannot_take_it(pair, joined):
+def test_ineligible_migration_targets_are_rejected(pair, add_worker):
     api = pair.coordinators[0].api
     api.post("workers/w-2/drain")
     is_error(api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-2"}), 409, "worker_draining")
-    joined(pair.coordinators[0], "w-3").close()
+    add_worker(pair.coordinators[0], "w-3").close()
     wait_until(lambda: api.get("workers/w-3").json["status"] == "unhealthy", 5)
     is_error(api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-3"}), 409, "worker_not_ready")
-    joined(pair.coordinators[0], "w-4", max_pipelines=1)
+    add_worker(pair.coordinators[0], "w-4", max_pipelines=1)
     assert api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-4"}).status == 202
     is_error(api.post("pipelines/grp/py/migrate", {"target_worker_id": "w-4"}), 409, "worker_full")
 
 
-def test_replicas_are_named_with_a_percent(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    joined(coordinator, "w-1")
+def test_replica_names_are_percent_encoded(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    add_worker(coordinator, "w-1")
     coordinator.api.post("pipeline-groups", spec("grp", ("py",), replicas=2))
-    joined(coordinator, "w-2")
+    add_worker(coordinator, "w-2")
     answer = coordinator.api.post("pipelines/grp/py%231/migrate", {"target_worker_id": "w-2"})
     assert answer.status == 202 and answer.json["pipeline"] == "py#1"
 
@@ -140,7 +140,7 @@ def test_rebalance_levels_the_load(pair):
     api = pair.coordinators[0].api
     answer = api.post("rebalance").json
     assert answer["migrations_started"] == len(answer["migration_ids"]) == 1
-    wait_until(lambda: {p["worker_id"] for p in api.get("pipeline-groups/grp").json["placements"]} == {"w-1", "w-2"}, 5, "one on each")
+    wait_until(lambda: {p["worker_id"] for p in api.get("pipeline-groups/grp").json["placements"]} == {"w-1", "w-2"}, 5, "one pipeline on each worker")
     assert api.post("rebalance").json == {"migrations_started": 0, "migration_ids": []}
 
 

@@ -1,4 +1,4 @@
-"""POST /trial: what a program would do, without any effect on the coordinator."""
+"""Tests POST /trial, which runs a program on sample events without deploying it."""
 import json
 import threading
 
@@ -20,14 +20,14 @@ def event(t, topic="in/1"):
 
 
 @pytest.fixture(scope="module")
-def api(alone):
-    api = alone.coordinators[0].api
+def api(shared_cluster):
+    api = shared_cluster.coordinators[0].api
     assert api.post("connectors", {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": "9"}}).status == 201
     assert api.put("pipeline-groups/tried?wait=0", {"pipelines": [{"name": "hot", "source": PROGRAM.format(limit=50)}]}).status == 201
     return api
 
 
-def test_events_end_in_the_new_program_and_in_the_present_one(api):
+def test_trial_compares_outcomes_of_the_new_and_the_deployed_program(api):
     events = [event(20), event(55), event(70), event(70, "elsewhere"), {"topic": "in/1", "payload": "<script>"}]
     answer = api.post("trial", {"source": PROGRAM.format(limit=60), "against": "tried/hot", "events": events})
     assert answer.status == 200, answer
@@ -36,12 +36,12 @@ def test_events_end_in_the_new_program_and_in_the_present_one(api):
     assert [r["fate"] for r in before["results"]] == ["no", "out", "out", "skip", "rejected"]
     assert (after["results"][1]["text"], after["results"][1]["operator"]) == ("t > 60 is false (t = 55)", 1)
     assert (after["results"][2]["outputs"], json.loads(after["results"][2]["payloads"][0])["t"]) == (["out"], 70)
-    assert after["results"][3]["text"] == "the program has no source with this topic"
+    assert after["results"][3]["text"] == "no source subscribes to this topic"
     assert [r["message"] for r in after["results"]] == [0, 1, 2, 3, 4] and after["left_out"] == 0
     assert api.get("pipeline-groups").json["total"] == 1
 
 
-def test_what_is_wrong_is_said(api):
+def test_invalid_trials_report_errors(api):
     answer = api.post("trial", {"source": "stream (", "events": [event(1)]}).json
     assert answer["after"]["valid"] is False and answer["after"]["diagnostics"][0]["line"] == 1 and answer["before"] is None
     is_error(api.post("trial", {"source": "", "events": []}), 400, "invalid_request")
@@ -49,16 +49,16 @@ def test_what_is_wrong_is_said(api):
     is_error(api.post("trial", {"source": "", "events": [event(1)], "against": "tried/cold"}), 404, "pipeline_not_found")
 
 
-def test_a_program_that_never_ends_is_stopped_and_the_coordinator_goes_on(api):
+def test_runaway_program_is_stopped_while_the_coordinator_stays_responsive(api):
     answers = []
 
-    def try_greedy():                    # it may meet a small one, too
+    def try_greedy():  # The expensive trial can also get a 503 while a small trial is running.
         answer = api.post("trial", {"source": GREEDY, "events": [event(1)] * 200}, timeout=60)
         return answer if answer.status != 503 else None
-    greedy = threading.Thread(target=lambda: answers.append(wait_until(try_greedy, 60, "the greedy one to have its turn")))
+    greedy = threading.Thread(target=lambda: answers.append(wait_until(try_greedy, 60, "the expensive trial to be accepted")))
     greedy.start()
     small = {"source": PROGRAM.format(limit=1), "events": [event(2)]}
-    busy = wait_until(lambda: next((a for a in [api.post("trial", small)] if a.status == 503 or answers), None), 30, "a second one to be refused")
+    busy = wait_until(lambda: next((a for a in [api.post("trial", small)] if a.status == 503 or answers), None), 30, "a concurrent trial to be rejected")
     is_error(busy, 503, "overloaded")
     assert api.get("/health").status == 200
     greedy.join()
@@ -79,23 +79,23 @@ def test_results_are_bounded_in_number_and_size(api):
     assert len(after(PROGRAM.format(limit=5), [event(1)] * 200)["results"]) == 200
 
 
-def test_a_viewer_tries_programs_and_learns_nothing(keyed):
-    operator, viewer = (Api(keyed.coordinators[0].url, key) for key in ("k-op", "k-view"))
-    keyed.add_mqtt_connector(url="mqtt://127.0.0.1:9")
+def test_viewer_trials_do_not_leak_secrets(keyed_cluster):
+    operator, viewer = (Api(keyed_cluster.coordinators[0].url, key) for key in ("k-op", "k-view"))
+    keyed_cluster.add_mqtt_connector(url="mqtt://127.0.0.1:9")
     telling = ('let pw = "s3cret"\nconnector own = mqtt(host: "127.0.0.1", password: pw)\n'
                'stream Tell = Reading.from(own, topic: "in/+").emit(word: pw, size: len(pw)).to(own, topic: "out")\n')
     assert operator.put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": telling}]}).status == 201
     shown = viewer.get("pipeline-groups/g").json["sources"]["p"]
-    for api in viewer, viewer, operator:                   # the second one waits for its turn
+    for api in viewer, viewer, operator:  # The second viewer request is throttled but must still succeed.
         answer = api.post("trial", {"source": shown, "against": "g/p", "events": [event(1)]}).json
         told = [json.loads(answer[side]["results"][0]["payloads"][0]) for side in ("after", "before")]
         assert [(t["word"], t["size"]) for t in told] == [("***", 3)] * 2
     is_error(viewer.post("trial", {"source": shown, "against": "g/p", "events": "live"}), 403, "forbidden")
-    assert "it took 1 s" in is_error(viewer.post("trial", {"source": GREEDY, "events": [event(1)] * 200}), 422, "invalid_events")["error"]
+    assert "it exceeded 1 s" in is_error(viewer.post("trial", {"source": GREEDY, "events": [event(1)] * 200}), 422, "invalid_events")["error"]
     assert operator.post("trial", {"source": shown, "events": [event(1)]}).status == 200
 
 
-def test_live_events_need_a_pipeline_that_runs(api):
+def test_live_events_require_a_running_pipeline(api):
     is_error(api.post("trial", {"source": "", "events": "live"}), 400, "invalid_request")
     is_error(api.post("trial", {"source": "", "events": "all", "against": "tried/hot"}), 400, "invalid_request")
     is_error(api.post("trial", {"source": "", "events": "live", "against": "tried/hot"}), 502, "routing_failed")
@@ -108,7 +108,7 @@ def test_live_events_are_the_next_inputs():
         assert api.put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": PROGRAM.format(limit=50)}]}).json["status"] == "running"
 
         def live(is_enough):
-            def attempt():                                 # a slow machine may not get so far within the time
+            def attempt():  # Retry, because a slow machine may capture too few events before the time limit.
                 answer = api.post("trial", {"source": PROGRAM.format(limit=60), "against": "g/p", "events": "live"})
                 return answer.status == 200 and is_enough(answer.json["live"]) and answer.json
             return wait_until(attempt, 120, "live inputs")

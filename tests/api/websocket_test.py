@@ -1,4 +1,4 @@
-"""Section 5 of docs/api.md: the control protocol over WebSocket."""
+"""Tests the coordinator's side of the WebSocket control protocol."""
 import json
 import socket
 
@@ -9,7 +9,7 @@ from tests.harness.process import PATIENCE_S, wait_until
 
 
 def raw_handshake(coordinator, *lines):
-    """Status line of a WebSocket handshake with these extra headers."""
+    """Send a WebSocket handshake with these additional headers, and return the status line."""
     with socket.create_connection(("127.0.0.1", coordinator.port), timeout=PATIENCE_S) as connection:
         head = ["GET /api/v1/cluster/ws HTTP/1.1", f"Host: 127.0.0.1:{coordinator.port}", "Connection: Upgrade", "Upgrade: websocket",
                 "Sec-WebSocket-Version: 13", "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==", *lines, "", ""]
@@ -17,15 +17,15 @@ def raw_handshake(coordinator, *lines):
         return connection.recv(4096).decode().split("\r\n")[0]
 
 
-def test_a_plain_get_needs_an_upgrade_and_pages_are_refused(alone, api):
+def test_plain_get_and_browser_origins_are_rejected(shared_cluster, api):
     is_error(api.get("ws"), 426, "upgrade_required")
-    assert " 403 " in raw_handshake(alone.coordinators[0], "Origin: http://evil") + " "
-    assert " 101 " in raw_handshake(alone.coordinators[0]) + " "
+    assert " 403 " in raw_handshake(shared_cluster.coordinators[0], "Origin: http://evil") + " "
+    assert " 101 " in raw_handshake(shared_cluster.coordinators[0]) + " "
 
 
-def test_identify_is_acknowledged_and_registers(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    worker = joined(coordinator, "w-7", labels={"zone": "a"}, address="http://10.0.0.7:9000", incarnation=1767225600123)
+def test_identify_is_acknowledged_and_registers(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    worker = add_worker(coordinator, "w-7", labels={"zone": "a"}, address="http://10.0.0.7:9000", incarnation=1767225600123)
     ack = worker.wait("IdentifyAck")
     cluster_id = coordinator.api.get("/health").json["cluster_id"]
     assert {k: v for k, v in ack.items() if k != "desired_index"} == {
@@ -40,8 +40,8 @@ def test_identify_is_acknowledged_and_registers(fresh, joined):
     coordinator.process.wait_line("identified via WebSocket")
 
 
-def test_identify_comes_first(alone):
-    worker = ScriptedWorker(alone.coordinators[0], "w-first", auto=False)
+def test_identify_comes_first(shared_cluster):
+    worker = ScriptedWorker(shared_cluster.coordinators[0], "w-first", auto=False)
     worker.send({"type": "Heartbeat", "events_processed": 0, "pipelines_running": 0})
     error = worker.wait("Error")
     assert (error["message"], error["code"]) == ("Must identify before sending heartbeats", "identify_first")
@@ -53,9 +53,9 @@ def test_identify_comes_first(alone):
     worker.connect().close()
 
 
-def test_heartbeats_are_acknowledged_and_counted(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    worker = joined(coordinator, "w-1")
+def test_heartbeats_are_acknowledged_and_counted(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    worker = add_worker(coordinator, "w-1")
     assert coordinator.api.post("pipeline-groups", spec("grp")).json["status"] == "running"
     health = {"connector_name": "mq", "connector_type": "mqtt", "connected": True, "messages_received": 3, "seconds_since_last_message": 1}
     worker.send({"type": "Heartbeat", "events_processed": 42, "pipelines_running": 1,
@@ -72,18 +72,18 @@ def test_heartbeats_are_acknowledged_and_counted(fresh, joined):
     assert worker.wait("Error")["message"].startswith("Invalid message: ")
 
 
-def test_both_sides_say_something_all_the_time(alone, joined):
-    worker = joined(alone.coordinators[0], "w-ping")
+def test_ping_gets_a_pong(shared_cluster, add_worker):
+    worker = add_worker(shared_cluster.coordinators[0], "w-ping")
     worker.send({"type": "Ping"})
     seen = []
-    original = worker._take
-    worker._take = lambda message: (seen.append(message["type"]), original(message))
+    original = worker._handle_message
+    worker._handle_message = lambda message: (seen.append(message["type"]), original(message))
     wait_until(lambda: "Pong" in seen, 5, "pongs")
 
 
-def test_assign_report_revoke(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    worker = joined(coordinator, "w-1")
+def test_assign_report_revoke(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    worker = add_worker(coordinator, "w-1")
     group = coordinator.api.post("pipeline-groups", spec("grp")).json
     assign = worker.wait("Assign")
     assignment = assign["assignment"]
@@ -94,12 +94,12 @@ def test_assign_report_revoke(fresh, joined):
     assert (revoke["pipeline_id"], revoke["epoch"]) == (assignment["pipeline_id"], 1) and revoke["index"] > assign["index"]
 
 
-def test_a_closed_socket_is_a_loss_at_once_and_pipelines_move(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    first = joined(coordinator, "w-1")
+def test_closed_socket_triggers_immediate_failover(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    first = add_worker(coordinator, "w-1")
     group = coordinator.api.post("pipeline-groups", spec("grp", ("px", "py"))).json
     assert {p["worker_id"] for p in group["placements"]} == {"w-1"}
-    second = joined(coordinator, "w-2")
+    second = add_worker(coordinator, "w-2")
     first.abort()
     moved = second.wait("Assign")["assignment"]
     assert moved["epoch"] == 2
@@ -118,46 +118,46 @@ def test_a_closed_socket_is_a_loss_at_once_and_pipelines_move(fresh, joined):
     assert 'perun_cluster_migrations_total{reason="failover",result="success"} 2' in text
 
 
-def test_a_worker_that_goes_elsewhere_has_the_grace_to_appear_there(trio, joined):
+def test_worker_that_switches_coordinators_gets_a_grace_period(trio, add_worker):
     first, second, _ = trio.coordinators
-    worker = joined(first, "w-1", incarnation=10)
+    worker = add_worker(first, "w-1", incarnation=10)
     group = second.api.post("pipeline-groups", spec("grp")).json
-    worker.leave(4003)
+    worker.disconnect(4003)
     first.process.wait_line("worker=w-1 cause=moved")
-    again = joined(second, "w-1", incarnation=10)
+    again = add_worker(second, "w-1", incarnation=10)
     assert again.wait("Desired")["assignments"][0]["epoch"] == group["placements"][0]["epoch"] == 1
     assert second.api.get("workers/w-1").json["coordinator"] == second.id
-    again.leave(4003)
-    lost = wait_until(lambda: next((c.process for c in trio.coordinators if " worker_lost " in "\n".join(c.process.lines)), None), 20, "the grace to end")
+    again.disconnect(4003)
+    lost = wait_until(lambda: next((c.process for c in trio.coordinators if " worker_lost " in "\n".join(c.process.lines)), None), 20, "the grace period to expire")
     assert "worker=w-1 cause=coordinator_gone" in lost.wait_line(" worker_lost ")
 
 
-def test_a_lost_worker_that_comes_back_is_ready(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    joined(coordinator, "w-1", incarnation=10).close()
+def test_lost_worker_is_ready_after_reconnecting(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    add_worker(coordinator, "w-1", incarnation=10).close()
     wait_status(coordinator.api, "w-1", "unhealthy")
-    joined(coordinator, "w-1", incarnation=10)
+    add_worker(coordinator, "w-1", incarnation=10)
     wait_status(coordinator.api, "w-1", "ready")
     kinds = [e["kind"] for e in coordinator.api.get("events?subject=w-1").json["events"]]
     assert kinds == ["worker_registered", "worker_lost", "worker_unhealthy", "worker_recovered"]
 
 
-def test_a_silent_socket_is_given_up(joined):
+def test_silent_connection_times_out(add_worker):
     with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=["--ping-misses", "20"]) as cluster:
         coordinator = cluster.coordinators[0]
-        worker = joined(coordinator, "w-1")
+        worker = add_worker(coordinator, "w-1")
         worker.is_silent = True
-        wait_status(coordinator.api, "w-1", "unhealthy", 12)       # before the heartbeat timeout
+        wait_status(coordinator.api, "w-1", "unhealthy", 12)  # The ping timeout must fire before the heartbeat timeout.
         assert coordinator.api.get("workers/w-1").json["status_reason"] == "pong_timeout"
         assert cluster.events_of("worker_lost")[0]["detail"]["silent_ms"] >= 20 * 100
         assert coordinator.api.get("/health").json["ws_connections"] == 0
 
 
-def test_the_newest_session_wins_and_the_older_one_is_told(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    first = joined(coordinator, "w-1", incarnation=10)
+def test_new_session_supersedes_the_old_session(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    first = add_worker(coordinator, "w-1", incarnation=10)
     coordinator.api.post("pipeline-groups", spec("grp"))
-    joined(coordinator, "w-1", incarnation=10)
+    add_worker(coordinator, "w-1", incarnation=10)
     assert first.wait("Error")["code"] == "superseded"
     assert first.wait("Bye")["code"] == 4001
     first.wait_closed()
@@ -167,11 +167,11 @@ def test_the_newest_session_wins_and_the_older_one_is_told(fresh, joined):
     assert coordinator.api.get("pipeline-groups/grp").json["placements"][0]["epoch"] == 1
 
 
-def test_a_higher_incarnation_wins_and_a_lower_one_is_refused(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    first = joined(coordinator, "w-1", incarnation=10)
+def test_a_higher_incarnation_wins_and_a_lower_one_is_refused(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    first = add_worker(coordinator, "w-1", incarnation=10)
     coordinator.api.post("pipeline-groups", spec("grp"))
-    second = joined(coordinator, "w-1", incarnation=11)
+    second = add_worker(coordinator, "w-1", incarnation=11)
     assert first.wait("Bye")["code"] == 4001
     assert second.wait("Desired")["assignments"][0]["epoch"] == 2
     third = ScriptedWorker(coordinator, "w-1", incarnation=9)
@@ -181,8 +181,8 @@ def test_a_higher_incarnation_wins_and_a_lower_one_is_refused(fresh, joined):
     assert coordinator.api.get("workers/w-1").json["incarnation"] == 11
 
 
-def test_a_minimal_identify_is_registering_until_an_address_comes(fresh):
-    coordinator = fresh.coordinators[0]
+def test_worker_stays_registering_until_it_sends_an_address(fresh_cluster):
+    coordinator = fresh_cluster.coordinators[0]
     worker = ScriptedWorker(coordinator, "w-1")
     worker.send({"type": "Identify", "worker_id": "w-1", "api_key": ""})
     worker.wait("Desired")
@@ -194,9 +194,9 @@ def test_a_minimal_identify_is_registering_until_an_address_comes(fresh):
     worker.close()
 
 
-def test_an_old_desired_index_brings_everything_again(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    worker = joined(coordinator, "w-1")
+def test_stale_desired_index_triggers_a_full_resend(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    worker = add_worker(coordinator, "w-1")
     coordinator.api.post("pipeline-groups", spec("grp"))
     index = worker.wait("Assign")["index"]
     for acted in (index, index - 1, index - 1):
@@ -205,23 +205,23 @@ def test_an_old_desired_index_brings_everything_again(fresh, joined):
     assert again["index"] == index and len(again["assignments"]) == 1
 
 
-def test_binary_and_oversized_messages_close(alone):
+def test_binary_and_oversized_messages_close(shared_cluster):
     for payload, code in ((b"\x00", 1003), ("x" * ((1 << 20) + 1), 1009)):
-        worker = ScriptedWorker(alone.coordinators[0], "w-odd", auto=False)
+        worker = ScriptedWorker(shared_cluster.coordinators[0], "w-odd", auto=False)
         worker.socket.send_binary(payload) if isinstance(payload, bytes) else worker.socket.send(payload)
         assert worker.wait_closed() in (code, 1006)
-    assert alone.coordinators[0].api.get("/health").status == 200
+    assert shared_cluster.coordinators[0].api.get("/health").status == 200
 
 
-def test_a_stopping_coordinator_says_bye(fresh, joined):
-    worker = joined(fresh.coordinators[0], "w-1")
-    assert fresh.coordinators[0].process.terminate() == 0
+def test_coordinator_sends_bye_on_shutdown(fresh_cluster, add_worker):
+    worker = add_worker(fresh_cluster.coordinators[0], "w-1")
+    assert fresh_cluster.coordinators[0].process.terminate() == 0
     assert worker.wait("Bye")["code"] == 1001
 
 
-def test_reports_of_wrong_epochs_change_nothing(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    worker = joined(coordinator, "w-1")
+def test_reports_of_wrong_epochs_change_nothing(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    worker = add_worker(coordinator, "w-1")
     placement = coordinator.api.post("pipeline-groups", spec("grp")).json["placements"][0]
     for epoch in (0, 2, 99):
         worker.report(placement["pipeline_id"], epoch, "failed", error="no")

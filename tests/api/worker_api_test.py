@@ -1,4 +1,4 @@
-"""Section 6 of docs/api.md: the worker's own API, standalone and managed, on a real `perun server`."""
+"""Tests the REST API of a real worker, both standalone and managed by a coordinator."""
 import http.client
 import json
 import re
@@ -81,7 +81,7 @@ def test_create_repeat_conflict_get_reload_delete(own):
     ({"name": "-bad", "source": SOURCE}, 422, "invalid_spec"), ({"name": "bad", "source": "stream = ("}, 422, "invalid_vpl"),
     ({"name": "bad", "source": "x" * 65537}, 422, "invalid_spec"),
 ])
-def test_what_is_refused_does_not_run(own, body, status, code):
+def test_invalid_pipeline_is_not_created(own, body, status, code):
     before = own.get("/api/v1/pipelines").json["total"]
     error = is_error(own.post("/api/v1/pipelines", body), status, code)
     assert own.get("/api/v1/pipelines").json["total"] == before
@@ -97,7 +97,7 @@ def test_a_reload_that_does_not_compile_leaves_the_old_one_running(own):
     assert own.get(pipeline_id).json["source"] == SOURCE and own.get(pipeline_id).json["status"] == "running"
 
 
-def test_lists_have_pages(own):
+def test_pipeline_list_is_paginated(own):
     create(own)
     answer = own.get("/api/v1/pipelines?limit=1").json
     assert len(answer["pipelines"]) == 1 and answer["pagination"] == {"total": answer["total"], "limit": 1, "offset": 0, "has_more": answer["total"] > 1}
@@ -107,7 +107,8 @@ def test_lists_have_pages(own):
 
 def test_events_one_by_one_and_in_batches_are_counted(own):
     pipeline_id = create(own)
-    assert own.post(f"{pipeline_id}/events", HOT).json == {"accepted": True, "output_events": [HOT]}   # passed on as it came
+    # The filter outputs the event unchanged.
+    assert own.post(f"{pipeline_id}/events", HOT).json == {"accepted": True, "output_events": [HOT]}
     assert own.post(f"{pipeline_id}/events", COOL).json == {"accepted": True, "output_events": []}
     batch = own.post(f"{pipeline_id}/events-batch", {"events": [HOT, COOL, {"fields": {}}, HOT]}).json
     assert batch.pop("processing_time_us") >= 0
@@ -122,10 +123,10 @@ def test_events_one_by_one_and_in_batches_are_counted(own):
     assert ready["status"] == "ready" and ready["engine_loaded"] is True and ready["events_processed"] >= 5 and ready["streams_count"] >= 1
 
 
-def test_events_of_a_type_that_no_stream_takes_are_not_accepted(own):
+def test_events_that_match_no_stream_are_not_accepted(own):
     pipeline_id = create(own)
     assert own.post(f"{pipeline_id}/events", {"event_type": "Raeding"}).json == {
-        "accepted": False, "reason": "no stream takes events of this type", "output_events": []}
+        "accepted": False, "reason": "no stream consumes events of this type", "output_events": []}
     assert own.post(f"{pipeline_id}/events-batch", {"events": [HOT, {"event_type": "Raeding"}]}).json["accepted"] == 1
 
 
@@ -138,7 +139,7 @@ def test_bad_events(own, body):
     assert own.get(f"{pipeline_id}/metrics").json["events_processed"] == 0
 
 
-def test_a_pipeline_goes_on_from_a_checkpoint(own):
+def test_pipeline_resumes_from_a_checkpoint(own):
     source = "stream Third = Reading.window(3).aggregate(total: sum(n))\n"
     first, second, other = create(own, source), create(own, source), create(own)
     for n in (1, 2):
@@ -159,7 +160,7 @@ def test_a_pipeline_goes_on_from_a_checkpoint(own):
 @pytest.mark.parametrize("method, path, body", [
     ("GET", "", None), ("DELETE", "", None), ("POST", "/reload", {"source": SOURCE}), ("POST", "/events", HOT), ("POST", "/events-batch", {"events": []}),
     ("POST", "/checkpoint", None), ("POST", "/restore", {"checkpoint": {}}), ("GET", "/metrics", None), ("GET", "/logs", None)])
-def test_what_is_not_there(own, method, path, body):
+def test_unknown_pipeline_returns_404(own, method, path, body):
     is_error(own.request(method, NOBODY + path, body), 404, "pipeline_not_found")
 
 
@@ -173,7 +174,7 @@ def test_paths_and_methods(own):
     assert own.request("OPTIONS", "/api/v1/pipelines").status == 204
 
 
-def test_the_live_view_of_outputs(own):
+def test_logs_route_streams_outputs(own):
     pipeline_id = create(own)
     connection = http.client.HTTPConnection(own.host, own.port, timeout=PATIENCE_S)
     connection.request("GET", f"/api/v1/pipelines/{pipeline_id}/logs")
@@ -193,7 +194,7 @@ def test_the_live_view_of_outputs(own):
     connection.close()
 
 
-def test_streams_are_counted(own):
+def test_stream_count_is_limited(own):
     pipeline_id = create(own)
 
     def open_stream():
@@ -217,7 +218,7 @@ def test_health_of_a_standalone_worker(own):
     assert (alive["status"], alive["role"], alive["checks"][0]["name"]) == ("ok", "worker", "event_loop")
 
 
-def test_a_managed_worker_is_not_for_deploying(managed):
+def test_managed_worker_rejects_direct_deployment(managed):
     own = managed.workers[0].api
     for method, path, body in (("POST", "/api/v1/pipelines", {"name": "x", "source": SOURCE}), ("POST", f"{NOBODY}/reload", {"source": SOURCE}),
                                ("DELETE", NOBODY, None)):
@@ -238,7 +239,7 @@ def test_a_worker_that_finds_no_coordinator_is_alive_but_not_ready(tmp_path):
         assert lonely.api.get("/livez").status == 200 and lonely.api.get("/health").json["transport"] == "none"
 
 
-def test_the_key_of_a_worker(tmp_path):
+def test_api_key_is_required_except_for_probes_and_metrics(tmp_path):
     with Standalone(tmp_path, key="k") as worker:
         for wrong in (None, "", "K", "kk"):
             is_error(Api(worker.api.url, wrong).get("/api/v1/pipelines"), 401, "invalid_api_key")
@@ -248,7 +249,7 @@ def test_the_key_of_a_worker(tmp_path):
         assert worker.api.get("/api/v1/pipelines").json["total"] == 0
 
 
-def test_injection_is_limited_and_nothing_else(tmp_path):
+def test_rate_limit_applies_only_to_injection(tmp_path):
     with Standalone(tmp_path, "--rate-limit", "1") as worker:
         pipeline_id = create(worker.api)
         answers = [worker.api.post(f"{pipeline_id}/events", COOL) for _ in range(30)]
@@ -265,17 +266,17 @@ def test_pipelines_of_a_state_dir_survive_a_restart(tmp_path):
         pipeline_id = create(first.api)
         assert first.process.terminate() == 0
     with Standalone(tmp_path, "--state-dir", state) as second:
-        shown = wait_until(lambda: second.api.get(pipeline_id).json, 5, "the pipeline of before")
+        shown = wait_until(lambda: second.api.get(pipeline_id).json, 5, "the pipeline to be restored")
         assert (shown["source"], shown["id"]) == (SOURCE, pipeline_id)
-        wait_until(lambda: second.api.get(pipeline_id).json["status"] == "running", 5, "it to run")
+        wait_until(lambda: second.api.get(pipeline_id).json["status"] == "running", 5, "the pipeline to run")
 
 
-def test_what_operators_remember_survives_any_end(tmp_path):
+def test_state_survives_shutdown_and_crash(tmp_path):
     state = tmp_path / "state"
     state.mkdir()
 
     def inject(worker, pipeline_id, n):
-        wait_until(lambda: worker.api.get(pipeline_id).json["status"] == "running", PATIENCE_S, "it to run")
+        wait_until(lambda: worker.api.get(pipeline_id).json["status"] == "running", PATIENCE_S, "the pipeline to run")
         answer = worker.api.post(f"{pipeline_id}/events", {"event_type": "Reading", "fields": {"n": n}}).json
         return [event["fields"]["total"] for event in answer["output_events"]]
     with Standalone(tmp_path, "--state-dir", state) as first:
@@ -297,22 +298,22 @@ def test_what_operators_remember_survives_any_end(tmp_path):
     with Standalone(tmp_path, "--state-dir", state) as fifth:
         assert inject(fifth, pipeline_id, 4) == [7]
         assert fifth.api.delete(pipeline_id).status in (200, 204)
-        wait_until(lambda: not (state / f"{pipeline_id}.journal").exists(), PATIENCE_S, "its journal to go")
+        wait_until(lambda: not (state / f"{pipeline_id}.journal").exists(), PATIENCE_S, "the journal to be removed")
         fifth.process.kill()
     journal = state / f"{fresh_id}.journal"
     journal.write_bytes(journal.read_bytes()[:100])
     with Standalone(tmp_path, "--state-dir", state) as sixth:
-        assert "its journal is damaged" in sixth.process.wait_line("state_lost")
+        assert "the journal is damaged" in sixth.process.wait_line("state_lost")
 
 
-def test_what_operators_forget_for_a_limit_is_told(worker, own):
+def test_eviction_at_a_state_limit_is_logged(worker, own):
     pipeline_id = create(own, "stream Pair = A as a -> B as b .within(1h).emit(n: a.n)\n")
-    events = [{"event_type": "A", "fields": {"n": n}} for n in range(10001)]             # each begins a run
+    events = [{"event_type": "A", "fields": {"n": n}} for n in range(10001)]  # Each event starts a partial match.
     assert own.post(f"{pipeline_id}/events-batch", {"events": events}).json["accepted"] == 10001
-    assert "forgotten=1" in worker.process.wait_line("the program reached limits", PATIENCE_S)
+    assert "forgotten=1" in worker.process.wait_line("the program exceeded a runtime limit", PATIENCE_S)
 
 
-def test_capacity_is_a_limit(tmp_path):
+def test_max_pipelines_is_enforced(tmp_path):
     with Standalone(tmp_path, "--max-pipelines", "2") as worker:
         create(worker.api)
         create(worker.api)

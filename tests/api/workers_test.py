@@ -1,4 +1,4 @@
-"""Section 3.1 of docs/api.md: registration and heartbeats over REST, drain, delete."""
+"""Tests the REST routes for worker registration, heartbeats, draining and deletion."""
 import pytest
 
 from conftest import FLAGS, is_error, spec, wait_status
@@ -18,13 +18,13 @@ def beat(**more):
 
 @pytest.fixture
 def quick():
-    """Short heartbeats, for REST."""
+    """A coordinator with a short heartbeat timeout, for workers that use REST."""
     with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=FLAGS + ["--heartbeat-interval", "0.2", "--heartbeat-timeout", "0.6"]) as c:
         yield c
 
 
-def test_register_answers_what_a_worker_needs(fresh):
-    coordinator = fresh.coordinators[0]
+def test_register_returns_the_worker_settings(fresh_cluster):
+    coordinator = fresh_cluster.coordinators[0]
     answer = coordinator.api.post("workers/register", registration("w-7", labels={"zone": "a"}, version="9.9", incarnation=5))
     assert answer.status == 201 and answer.headers["location"] == "/api/v1/cluster/workers/w-7"
     body = answer.json
@@ -39,7 +39,7 @@ def test_register_answers_what_a_worker_needs(fresh):
 
 
 @pytest.mark.parametrize("field", ["worker_id", "address", "api_key", "capacity"])
-def test_what_register_requires(api, field):
+def test_register_validates_required_fields(api, field):
     body = registration("w-req")
     del body[field]
     is_error(api.post("workers/register", body), 400, "invalid_request")
@@ -52,8 +52,8 @@ def test_bad_names_and_too_many_labels(api):
     is_error(api.post("workers/register", registration("w-l", labels={f"l{n}": "x" for n in range(33)})), 400, "invalid_request")
 
 
-def test_heartbeats_bring_the_desired_set(fresh):
-    api = fresh.coordinators[0].api
+def test_heartbeat_returns_the_desired_assignments(fresh_cluster):
+    api = fresh_cluster.coordinators[0].api
     api.post("workers/register", registration("w-7", incarnation=5))
     is_error(api.post("workers/none/heartbeat", beat()), 404, "worker_not_found")
     is_error(api.post("workers/w-7/heartbeat", {"events_processed": 0}), 400, "invalid_request")
@@ -69,7 +69,7 @@ def test_heartbeats_bring_the_desired_set(fresh):
     wait_until(lambda: api.get("pipeline-groups/grp").json["status"] == "running", 5, "grp to run")
 
 
-def test_a_worker_without_heartbeats_is_lost_and_comes_back_with_one(quick):
+def test_worker_is_lost_without_heartbeats_and_recovers_on_the_next_one(quick):
     api = quick.coordinators[0].api
     api.post("workers/register", registration("w-7", incarnation=5))
     wait_status(api, "w-7", "unhealthy")
@@ -78,11 +78,11 @@ def test_a_worker_without_heartbeats_is_lost_and_comes_back_with_one(quick):
     wait_until(lambda: api.post("workers/w-7/heartbeat", beat()) and api.get("workers/w-7").json["status"] == "ready", 5, "w-7 to be ready")
 
 
-def test_lists_can_be_asked_by_status(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    joined(coordinator, "w-2")
-    joined(coordinator, "w-1")
-    joined(coordinator, "w-3").close()
+def test_worker_list_is_filtered_by_status(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    add_worker(coordinator, "w-2")
+    add_worker(coordinator, "w-1")
+    add_worker(coordinator, "w-3").close()
     wait_status(coordinator.api, "w-3", "unhealthy")
     assert [w["id"] for w in coordinator.api.get("workers").json["workers"]] == ["w-1", "w-2", "w-3"]
     assert [w["id"] for w in coordinator.api.get("workers?status=ready").json["workers"]] == ["w-1", "w-2"]
@@ -90,12 +90,12 @@ def test_lists_can_be_asked_by_status(fresh, joined):
     is_error(coordinator.api.get("workers?status=tired"), 400, "invalid_parameter")
 
 
-def test_drain_moves_everything_and_undrain_takes_it_back(fresh, joined):
-    coordinator = fresh.coordinators[0]
+def test_drain_migrates_all_pipelines_and_undrain_restores_readiness(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
     api = coordinator.api
-    first = joined(coordinator, "w-1")
+    first = add_worker(coordinator, "w-1")
     api.post("pipeline-groups", spec("grp", ("px", "py")))
-    joined(coordinator, "w-2")
+    add_worker(coordinator, "w-2")
     answer = api.post("workers/w-1/drain")
     assert answer.status == 200 and answer.json == {"worker_id": "w-1", "pipelines_migrated": 2, "status": "drained"}
     shown = api.get("workers/w-1").json
@@ -112,9 +112,9 @@ def test_drain_moves_everything_and_undrain_takes_it_back(fresh, joined):
     is_error(api.post("workers/w-1/drain?wait=x"), 400, "invalid_parameter")
 
 
-def test_a_drain_that_cannot_end_goes_on_and_is_given_up_in_time(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    joined(coordinator, "w-1")
+def test_blocked_drain_is_cancelled_at_its_timeout(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    add_worker(coordinator, "w-1")
     coordinator.api.post("pipeline-groups", spec("grp"))
     answer = coordinator.api.post("workers/w-1/drain?wait=0.2", {"timeout_secs": 2})
     assert answer.status == 202 and answer.json["status"] == "draining" and answer.json["pipelines_left"] == 1
@@ -123,13 +123,13 @@ def test_a_drain_that_cannot_end_goes_on_and_is_given_up_in_time(fresh, joined):
     assert coordinator.api.get("pipeline-groups/grp").json["status"] == "running"
 
 
-def test_delete_moves_pipelines_first_and_tells_the_worker(fresh, joined):
-    coordinator = fresh.coordinators[0]
+def test_delete_drains_and_then_notifies_the_worker(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
     api = coordinator.api
-    first = joined(coordinator, "w-1", incarnation=10)
+    first = add_worker(coordinator, "w-1", incarnation=10)
     api.post("pipeline-groups", spec("grp"))
     assert api.delete("workers/w-1?wait=0.2").json == {"deleted": False, "status": "draining", "pipelines_left": 1}
-    joined(coordinator, "w-2")
+    add_worker(coordinator, "w-2")
     assert first.wait("Bye")["code"] == 4002
     first.wait_closed()
     is_error(api.get("workers/w-1"), 404, "worker_not_found")
@@ -140,9 +140,9 @@ def test_delete_moves_pipelines_first_and_tells_the_worker(fresh, joined):
     assert api.post("workers/register", registration("w-1", incarnation=11)).status == 201
 
 
-def test_delete_by_force_is_at_once(fresh, joined):
-    coordinator = fresh.coordinators[0]
-    worker = joined(coordinator, "w-1")
+def test_forced_delete_is_immediate(fresh_cluster, add_worker):
+    coordinator = fresh_cluster.coordinators[0]
+    worker = add_worker(coordinator, "w-1")
     coordinator.api.post("pipeline-groups", spec("grp"))
     assert coordinator.api.delete("workers/w-1?force=true").json == {"deleted": True}
     assert worker.wait("Bye")["code"] == 4002

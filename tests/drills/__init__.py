@@ -1,1 +1,1 @@
-"""Failure drills: what perun must survive, injected for real and counted event by event."""
+"""Failure drills. Each drill injects faults into a real cluster under load and accounts for every event."""

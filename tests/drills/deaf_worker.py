@@ -1,4 +1,4 @@
-"""A worker that goes on talking and stops reading: its window closes, and whoever sends to it must notice and let go."""
+"""A fake worker that keeps sending pings but stops reading, so that its TCP receive window closes."""
 import json
 import socket
 import threading
@@ -18,8 +18,8 @@ class DeafWorker:
         self.socket = websocket.create_connection(coordinator.url.replace("http", "ws") + "/api/v1/cluster/ws", timeout=10, suppress_origin=True,
                                                   sockopt=[(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BYTES)])
         self.local_port = self.socket.sock.getsockname()[1]
-        self.refused_ns = None               # when a Ping could not be sent any more
-        self.waiting_bytes = []              # sampled: what the coordinator's kernel holds for us
+        self.refused_ns = None  # Time at which sending a Ping first failed.
+        self.waiting_bytes = []  # Samples of the coordinator's kernel send queue for this connection.
         self.socket.send(json.dumps({"type": "Identify", "worker_id": worker_id, "api_key": "", "address": "http://127.0.0.1:1", "labels": {"zone": label},
                                      "capacity": {"cpu_cores": 4, "pipelines_running": 0, "max_pipelines": 1000}}))
         while json.loads(self.socket.recv())["type"] != "Desired":
@@ -36,7 +36,7 @@ class DeafWorker:
             self.refused_ns = time.monotonic_ns()
 
     def _far_end(self):
-        """The coordinator's end of the connection; [] when its kernel holds none."""
+        """Return the coordinator's socket for this connection in a list, or [] if the socket no longer exists."""
         return sockets("-p", f"sport = :{self.port} and dport = :{self.local_port}")
 
     def sample(self):
@@ -45,7 +45,7 @@ class DeafWorker:
         return found
 
     def is_held(self):
-        """Does a process still have a descriptor for it?"""
+        """Return True if a process still has a file descriptor for the coordinator's socket."""
         return any(one.pids for one in self._far_end())
 
     def close(self):

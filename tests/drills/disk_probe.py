@@ -1,4 +1,4 @@
-"""How long the disk under the cluster takes to keep 4 KiB, sampled beside a drill: a slow commit is the disk's or ours."""
+"""Samples the latency of a synced 4 KiB write during a drill, to show whether the disk caused a slow commit."""
 import os
 import pathlib
 import threading
@@ -10,7 +10,7 @@ PERIOD_S = 0.1
 class DiskProbe:
     def __init__(self, folder):
         self.path = pathlib.Path(folder) / "disk-probe"
-        self.samples = []                # (begin ns, ms)
+        self.samples = []  # (start time in ns, duration in ms)
         self._is_over = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
@@ -18,7 +18,7 @@ class DiskProbe:
     def _run(self):
         fd = os.open(self.path, os.O_WRONLY | os.O_CREAT, 0o600)
         try:
-            while True:                  # at least one sample, however short the drill
+            while True:  # Take at least one sample, even in a very short drill.
                 began = time.monotonic_ns()
                 os.pwrite(fd, b"x" * 4096, 0)
                 os.fdatasync(fd)
@@ -29,7 +29,7 @@ class DiskProbe:
             os.close(fd)
 
     def worst_ms(self, begin_ns, end_ns):
-        """The longest write that overlaps this span."""
+        """Return the duration of the slowest write that overlaps this interval."""
         return max((ms for at, ms in self.samples if at < end_ns and at + ms * 1e6 > begin_ns), default=0.0)
 
     def stop(self):

@@ -1,17 +1,19 @@
-"""One drill while it runs: repetitions, proofs that the injection bit, figures and gates, notes; and what of it goes into the report."""
+"""Collects the results of one drill run for the report.
+
+A gate is a measurement with a pass/fail limit. A figure is a measurement without a limit."""
 import datetime
 import pathlib
 import shutil
 
 
 def quantile(values, q):
-    """The q-quantile by nearest rank."""
+    """Return the q-quantile, using the nearest-rank method."""
     ordered = sorted(values)
     return ordered[min(len(ordered) - 1, max(0, int(-(-q * len(ordered) // 1)) - 1))]
 
 
 QUANTILES = (("p50", 0.5), ("p99", 0.99), ("max", 1.0))
-P99_N_MIN = 300                          # below it a p99 is indicative
+P99_N_MIN = 300  # A p99 from fewer samples is marked as indicative.
 
 
 class Drill:
@@ -22,17 +24,17 @@ class Drill:
         self.seed = seed
         self.is_quick = is_quick
         self.logs = logs
-        self.writes_s = writes_s         # control-plane operations a second beside the events
-        self.runner = runner             # one of runner.RUNNERS
-        self.duration = duration         # seconds, of a drill without a number of repetitions; 0: its own
-        self.only = list(only)           # failures of chaos; none: all
+        self.writes_s = writes_s  # Background control-plane operations per second.
+        self.runner = runner  # One of runner.RUNNERS.
+        self.duration = duration  # Run time in seconds for time-based drills. 0 selects the drill's default.
+        self.only = list(only)  # Names of the faults to inject. An empty list selects all faults.
         self.gates = []
         self.figures = []
         self.proofs = {}
-        self.parts = []                  # one dict of detect / decide / assign / resume per failover
+        self.parts = []  # For each failover, the detect, decide, assign and resume times in ms.
         self.samples = {}                # name -> [ms]
         self.notes = []
-        self.counted = {}                # name -> (wrong, asked)
+        self.counted = {}  # name -> (violations, checks)
         self.skipped = None
         self.problem = None
         self.seconds = 0.0
@@ -45,13 +47,13 @@ class Drill:
                 print(f"    {number}/{self.n}" + (f"  {shown[0]} p50 {quantile(shown[1], 0.5):.1f} max {max(shown[1]):.1f} ms" if shown else ""), flush=True)
 
     def prove(self, what, did_bite):
-        """An injection that did not bite makes the drill an error."""
+        """Record an injected fault. If the fault had no effect, abort the drill with the outcome ERROR."""
         if not did_bite:
-            raise AssertionError(f"the injection {what} did not bite")
+            raise AssertionError(f"the injected fault ({what}) had no effect")
         self.proofs[what] = self.proofs.get(what, 0) + 1
 
     def log(self, text):
-        """A line with its time, at once: on the terminal and in the log file of the drill."""
+        """Write a timestamped line to the terminal and to the drill's log file."""
         line = f"{datetime.datetime.now(datetime.timezone.utc):%H:%M:%S.%f}"[:-3] + f"  {text}"
         print("    " + line, flush=True)
         if self.logs is not None:
@@ -66,8 +68,10 @@ class Drill:
         self.figures.append({"name": name, "value": value, "unit": unit})
 
     def gate(self, name, value, limit, unit, n=1, is_exact=False, is_minimum=False):
-        """value <= limit (or >= with is_minimum). Exact gates count events; the others are times and rates, which a quick run only
-        shows. Without a limit (infinite) it is a figure."""
+        """Require value <= limit, or value >= limit if `is_minimum` is set.
+
+        Exact gates are always enforced. Other gates (times and rates) are not enforced in a quick run. With an infinite
+        limit, the value is only reported."""
         if limit == float("inf"):
             self.figures.append({"name": name, "value": value, "unit": unit, "n": n})
             return
@@ -76,7 +80,7 @@ class Drill:
                            "relation": ">=" if is_minimum else "<=", "is_met": is_met})
 
     def gates_of(self, name, is_wrong):
-        """Counts what must never happen; the gate is 0 of as many as were asked."""
+        """Record one check for a condition that must never occur. close_counts() turns the total into a gate."""
         wrong, asked = self.counted.get(name, (0, 0))
         self.counted[name] = (wrong + bool(is_wrong), asked + 1)
 
@@ -88,7 +92,7 @@ class Drill:
         self.samples.setdefault(name, []).append(ms)
 
     def gate_samples(self, name, **limits):
-        """limits: p50=.., p99=.., max=.. in ms; all three quantiles are always reported."""
+        """Report p50, p99 and max of the samples. The keyword arguments p50, p99 and max set limits in ms."""
         values = self.samples.get(name, [])
         assert values, f"no sample of {name}"
         for label, q in QUANTILES:
@@ -98,7 +102,7 @@ class Drill:
                 self.figures.append({"name": f"{name}.{label}", "value": quantile(values, q), "unit": "ms", "n": len(values)})
 
     def figure_samples(self, name, unit):
-        """Samples that only inform leave as three quantiles."""
+        """Replace the samples with their p50, p99 and max, which are reported without limits."""
         values = self.samples.pop(name)
         for label, q in QUANTILES:
             self.figures.append({"name": f"{name}.{label}", "value": quantile(values, q), "unit": unit, "n": len(values)})
@@ -107,20 +111,21 @@ class Drill:
         return not gate["is_exact"] and gate["name"].endswith(".p99") and gate["n"] < P99_N_MIN
 
     def missed(self):
-        """Gates that fail the drill. In a quick run, times are shown, not judged: n is small and the machine is not quiet."""
+        """Return the gates that fail the drill. Quick runs ignore timing gates, because they take few samples on a busy
+        machine."""
         return [g for g in self.gates if not g["is_met"] and (g["is_exact"] or not self.is_quick)]
 
     def outcome(self):
         if self.skipped:
             return "SKIP"
         if self.problem:
-            return "ERROR" if "did not bite" in self.problem else "FAIL"
+            return "ERROR" if "had no effect" in self.problem else "FAIL"
         if not self.proofs:
             return "ERROR"
         return "FAIL" if self.missed() else "PASS"
 
     def keep_logs(self, folder):
-        """Keeps the logs of the last run of a drill."""
+        """Copy the process logs to the report directory, replacing the logs of the drill's previous run."""
         if self.logs is None:
             return
         kept = pathlib.Path(self.logs) / self.id

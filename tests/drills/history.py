@@ -1,25 +1,29 @@
-"""What clients were answered by a replicated state, and whether one copy of it could have answered so: is the history linearizable?
+"""Checks whether a history of client operations on one key is linearizable.
 
-Each key is judged by itself. The search is that of Wing and Gong: take one of the operations that may have been the first, see whether the
-answer fits, go on with the rest. Lowe's addition makes it fast: the same operations done with the same state need no second look."""
+The search follows Wing and Gong: choose an operation that could have been first, check its response against the model,
+and continue with the remaining operations. Lowe's optimization skips combinations of completed operations and state
+that were already visited."""
 import math
 from typing import NamedTuple
 
 
-DONE = (409, "superseded")               # a write took effect, and another one undid it before the answer
+DONE = (409, "superseded")  # The write took effect, but another write undid it before the response was sent.
 
 
 class Operation(NamedTuple):
-    kind: str                            # get, put, delete; post: only if it is not there
+    kind: str  # get, put, delete, or post (create if absent).
     begin: float
-    end: float = math.inf                # infinite: nobody knows whether and when it took effect
-    answer: tuple | None = None          # (status, what it says); None: unknown
-    value: str | None = None             # what is written
-    version: int | None = None           # if-match
+    end: float = math.inf  # Infinite if the outcome is unknown.
+    response: tuple | None = None  # (HTTP status, version or description), or None if unknown.
+    value: str | None = None  # The value to write.
+    version: int | None = None  # The If-Match version, if any.
 
 
 def connector(state, operation):
-    """What a connector answers, and its state afterwards: its description, or None. A write's answer shows what is there by then."""
+    """Sequential model of a connector. Return (expected response, new state).
+
+    The state is the connector's description, or None if it does not exist. Only the status of a write is checked,
+    because its body may already reflect a later write."""
     value = operation.value
     if state is None:
         return ((201, None), value) if operation.kind == "post" else ((404, None), None)
@@ -29,7 +33,9 @@ def connector(state, operation):
 
 
 def group(state, operation):
-    """The same of a pipeline group: (version, content), or None. It says its version."""
+    """Sequential model of a pipeline group. Return (expected response, new state).
+
+    The state is (version, content), or None if the group does not exist. Responses include the version."""
     is_there, wanted = state is not None, operation.version
     if wanted is not None and (operation.kind == "put" or is_there) and (not is_there or state[0] != wanted):
         return (412, state[0] if is_there else None), state
@@ -42,9 +48,10 @@ def group(state, operation):
 
 
 def contradiction(operations, model):
-    """None: linearizable. Else the operations that fit nowhere behind the longest order that was found."""
+    """Return None if the history is linearizable. Otherwise return the state after the longest valid order, followed by
+    the operations that could not extend that order."""
     operations = sorted(operations, key=lambda o: o.begin)
-    certain = sum(1 << n for n, o in enumerate(operations) if o.answer is not None)
+    certain = sum(1 << n for n, o in enumerate(operations) if o.response is not None)
     found, seen = [(0, None)], {(0, None)}
     longest, stuck = -1, []
     while found:
@@ -57,9 +64,10 @@ def contradiction(operations, model):
         if (done & certain).bit_count() > longest:
             longest, stuck = (done & certain).bit_count(), [f"state {state}", *(o for _, o in possible)]
         for n, operation in sorted(possible, key=lambda p: -p[1].end):
-            answer, after = model(state, operation)
-            is_idle = operation.answer is None and after == state        # as if it had never been
-            fits = operation.answer in (None, answer) or (operation.answer == DONE and answer[0] in (200, 201))
+            response, after = model(state, operation)
+            # An operation with an unknown outcome and no effect on the state can be left out.
+            is_idle = operation.response is None and after == state
+            fits = operation.response in (None, response) or (operation.response == DONE and response[0] in (200, 201))
             if not fits or is_idle or (done | 1 << n, after) in seen:
                 continue
             seen.add((done | 1 << n, after))

@@ -1,4 +1,4 @@
-"""The background load and its ledger: every event sent, acknowledged and received, with times, compared exactly."""
+"""Runs the load generator and reads its ledger, which records when each event was sent, acknowledged and received."""
 import os
 import pathlib
 import struct
@@ -11,11 +11,11 @@ from tests.harness.process import PATIENCE_S, ROOT, Process, WaitTimeout, wait_u
 
 RECORD = struct.Struct("=QIHBB")
 RECEIVED, SENT, ACKED, SENT_AGAIN = range(4)
-REPEATED_WINDOW = 2000                   # how far back a broker may repeat what it delivered
+REPEATED_WINDOW = 2000  # Number of recent arrivals that are searched to recognize a broker redelivery.
 
 
 def load_binary():
-    """The load generator beside the perun under test; built if its folder is a build tree that lacks it."""
+    """Return the path of bench_load, next to the perun binary under test. Build it if it is missing or outdated."""
     path = pathlib.Path(binary()).with_name("bench_load")
     source = ROOT / "bench/load.c"
     if not path.exists() or (source.exists() and path.stat().st_mtime < source.stat().st_mtime):
@@ -24,7 +24,9 @@ def load_binary():
 
 
 class Load(Process):
-    """Publishes on `{into}0..` and counts what comes out on `{out}0..`. Sent events number themselves; every second one is hot."""
+    """Publishes numbered events to the topics `{into}N` and records the outputs from `{out}N`.
+
+    Every second event is "hot", which means that it passes the pipeline's temperature filter."""
     has_stdin = True
 
     def __init__(self, folder, port, topics=4, into="in/", out="out/", window=1000, host="127.0.0.1", name="load", options=()):
@@ -33,12 +35,12 @@ class Load(Process):
         argv = [load_binary(), "--port", port, "--host", host, "--ledger", self.ledger_path, "--topics", topics, "--in", into, "--out", out,
                 "--window", window, *options]
         super().__init__(name, argv, folder)
-        self.sent_times = []                             # by seq: ns
+        self.sent_times = []  # Send time in ns, indexed by sequence number.
         self.sent_again = set()
         self.acked = set()
         self.arrivals = [[] for _ in range(topics)]      # topic -> [(ns, seq)] in order of arrival
         self.repeated_to_sink = 0
-        self.strays = []                                 # arrivals on unknown topics
+        self.strays = []  # Outputs that arrived on unknown topics.
         self._offset = 0
         self._pause = threading.Event()
 
@@ -50,15 +52,15 @@ class Load(Process):
     def is_hot(self, seq):
         return (seq // self.topics + seq % self.topics) % 2 == 0
 
-    def tell(self, command):
+    def send_command(self, command):
         os.write(self.stdin_fd, f"{command}\n".encode())
 
     def rate(self, events_s):
-        self.tell(f"rate {events_s}")
+        self.send_command(f"rate {events_s}")
         return self
 
     def read(self):
-        """Takes in what the ledger has grown by."""
+        """Load the records that were appended to the ledger since the last call."""
         with open(self.ledger_path, "rb") as file:
             file.seek(self._offset)
             grown = file.read()
@@ -67,7 +69,9 @@ class Load(Process):
         for ns, seq, topic, kind, flags in RECORD.iter_unpack(grown):
             if kind == RECEIVED:
                 if flags and topic < self.topics and any(s == seq for _, s in self.arrivals[topic][-REPEATED_WINDOW:]):
-                    self.repeated_to_sink += 1           # our own acknowledgement was lost with the connection
+                    # The broker redelivered this output because the load generator's ack was lost. perun did not
+                    # duplicate it.
+                    self.repeated_to_sink += 1
                 elif topic < self.topics:
                     self.arrivals[topic].append((ns, seq))
                 else:
@@ -81,7 +85,8 @@ class Load(Process):
         return self
 
     def first_sent_after(self, topic, ns):
-        """Time of the first arrival on `topic` of an event sent at or after `ns`: who delivers it was at work after that moment."""
+        """Return the first arrival time on `topic` of an event sent at or after `ns`, or None. Such an arrival proves
+        that the pipeline was running after `ns`."""
         self.read()
         found = None
         for when, seq in reversed(self.arrivals[topic]):
@@ -92,7 +97,7 @@ class Load(Process):
         return found
 
     def wait_after(self, topics, ns, timeout=60.0):
-        """First arrivals on each of these topics of events sent at or after `ns`: topic -> ns."""
+        """Wait until each topic has delivered an event sent at or after `ns`. Return topic -> arrival time in ns."""
         deadline = time.monotonic() + timeout
         while True:
             firsts = {t: self.first_sent_after(t, ns) for t in topics}
@@ -103,21 +108,23 @@ class Load(Process):
             self._pause.wait(0.004)
 
     def wait_arrival(self, topic, ns, timeout):
-        """The first arrival on a topic from `ns` on, whenever its event was sent."""
+        """Wait for the first arrival on `topic` at or after `ns`, regardless of send time. Return the arrival time."""
         return wait_until(lambda: next((when for when, _ in self.read().arrivals[topic] if when >= ns), None), timeout, f"output on topic {topic}", every=0.004)
 
     def wait_sent(self, count, timeout):
         wait_until(lambda: len(self.read().sent_times) >= count, timeout, f"{count} events to be sent", every=0.02)
 
     def wait_some(self, seconds):
-        """Lets the load run on: waits until it has sent for `seconds` more."""
+        """Wait until the load generator has been sending for another `seconds`."""
         moment = time.monotonic_ns() + int(seconds * 1e9)
-        wait_until(lambda: self.read().sent_times and self.sent_times[-1] >= moment, seconds * 3 + 15, "the load, which has stopped sending", every=0.02)
+        wait_until(lambda: self.read().sent_times and self.sent_times[-1] >= moment, seconds * 3 + 15, "the load generator to send more events", every=0.02)
 
     def finish(self, silent_s=PATIENCE_S, quiet_s=0.5):
-        """Stops sending, waits until everything expected has come, as long as anything comes, and then for quiet; returns the comparison."""
+        """Stop sending, wait for the remaining outputs, and return compare().
+
+        The wait ends after `quiet_s` without output if nothing is missing, and after `silent_s` otherwise."""
         since = len(self.lines)
-        self.tell("stop")
+        self.send_command("stop")
         self.wait_line("stopped published=", 30, since=since)
         quiet_since, count = time.monotonic(), -1
         while True:
@@ -131,7 +138,8 @@ class Load(Process):
             self._pause.wait(0.05)
 
     def compare(self):
-        """Published, expected, received; lost, doubled, foreign, disordered as (topic, seq, ns) lists."""
+        """Compare the outputs with the inputs. Return the event counts, and lists of (topic, seq, ns) for lost,
+        duplicate, unexpected and out-of-order events."""
         lost, doubled, foreign, disordered, expected, received = [], [], [], [], 0, 0
         for topic in range(self.topics):
             wanted = {s for s in range(topic, len(self.sent_times), self.topics) if self.is_hot(s)}
@@ -140,7 +148,7 @@ class Load(Process):
                 if seq in seen and seq not in self.sent_again:
                     doubled.append((topic, seq, ns))
                 elif seq in seen:
-                    continue                             # the load itself has sent it twice
+                    continue  # The load generator itself sent this event twice.
                 elif seq < highest:
                     disordered.append((topic, seq, ns))
                 if seq not in wanted:
@@ -156,12 +164,12 @@ class Load(Process):
                 "repeated_to_sink": self.repeated_to_sink}
 
     def largest_gap_ms(self, topic, begin_ns, end_ns):
-        """The longest silence on a topic within the window (its ends count as arrivals)."""
+        """Return the longest gap between outputs on a topic. The ends of the interval count as outputs."""
         times = [begin_ns] + [ns for ns, _ in self.arrivals[topic] if begin_ns < ns < end_ns] + [end_ns]
         return max(b - a for a, b in zip(times, times[1:])) / 1e6
 
     def share_within(self, topics, begin_ns, end_ns):
-        """(received, sent hot) of these topics within the window: what a bystander got of what it was due."""
+        """Return the numbers of outputs received and of hot events sent on these topics during the interval."""
         received = sum(1 for t in topics for ns, _ in self.arrivals[t] if begin_ns <= ns < end_ns)
         sent = sum(1 for seq, ns in enumerate(self.sent_times) if begin_ns <= ns < end_ns and seq % self.topics in topics and self.is_hot(seq))
         return received, sent

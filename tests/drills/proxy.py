@@ -1,5 +1,6 @@
-"""A proxy in front of one coordinator, for its workers and peers: passes bytes, refuses WebSocket upgrades as some middle boxes do, or
-brings messages late, twice and out of order, for which it reads their frames."""
+"""Fault-injecting proxies that are placed in front of a coordinator.
+
+Proxy can block WebSocket upgrades, as some middleboxes do. Shuffler delays, duplicates and reorders messages."""
 import asyncio
 import json
 import random
@@ -12,15 +13,15 @@ HEAD_BYTES_MAX = 65536
 
 
 class Proxy:
-    """Listens on `port` and passes everything on to `target` (a port). `rules` may be changed while it runs."""
+    """Listens on `port` and forwards all connections to the local port `target`."""
 
     def __init__(self, target):
         self.target = target
         self.port = free_port()
         self.url = f"http://127.0.0.1:{self.port}"
         self.is_upgrade_blocked = False
-        self.refused = 0                     # upgrades
-        self._sockets = set()                # tasks of upgraded connections
+        self.refused = 0  # Number of blocked upgrades.
+        self._sockets = set()  # The tasks that serve open WebSocket connections.
         self._loop = asyncio.new_event_loop()
         self._ready = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
@@ -35,7 +36,7 @@ class Proxy:
         self._thread.join(5)
 
     def block_upgrades(self):
-        """From now on no WebSocket; those that are open end."""
+        """Block new WebSocket upgrades and close the open WebSocket connections."""
         self.is_upgrade_blocked = True
         self._loop.call_soon_threadsafe(lambda: [task.cancel() for task in self._sockets])
 
@@ -54,7 +55,8 @@ class Proxy:
             head = await reader.readuntil(b"\r\n\r\n")
             is_upgrade = re.search(rb"\r\nupgrade: *websocket", head, re.IGNORECASE) is not None
             back, to = await asyncio.open_connection("127.0.0.1", self.target)
-            is_socket = is_upgrade and not self.is_upgrade_blocked           # from here on block_upgrades ends it
+            # Check the flag after connecting, so that a concurrent block_upgrades() does not miss this connection.
+            is_socket = is_upgrade and not self.is_upgrade_blocked
             if is_upgrade and not is_socket:
                 self.refused += 1
                 head = re.sub(rb"\r\n(upgrade|connection):[^\r]*", b"", head, flags=re.IGNORECASE)
@@ -76,7 +78,7 @@ class Proxy:
             self._sockets.discard(asyncio.current_task())
 
     async def pump(self, reader, writer, direction, is_socket):
-        """One direction of a connection; the first one that ends takes the other with it."""
+        """Copy one direction of a connection. Raise an error at end of stream, which closes both directions."""
         while data := await reader.read(65536):
             writer.write(data)
             await writer.drain()
@@ -84,7 +86,9 @@ class Proxy:
 
 
 def behind_proxies(cluster, make=Proxy):
-    """Before start: each coordinator is known to workers and peers by the address of its proxy. Returns the proxies, running."""
+    """Start a proxy for each coordinator and route workers and peers through it. Return the proxies.
+
+    Call this before starting the cluster."""
     proxies = [make(coordinator.port).start() for coordinator in cluster.coordinators]
     for coordinator, proxy in zip(cluster.coordinators, proxies):
         coordinator.flags += ["--advertise-address", proxy.url]
@@ -93,13 +97,12 @@ def behind_proxies(cluster, make=Proxy):
     return proxies
 
 
-# ---- messages early, late, doubled and swapped ----------------------------------------------------------------------------------
 def mask_payload(payload, key):
     return bytes(b ^ key[i & 3] for i, b in enumerate(payload))
 
 
 async def read_frame(reader):
-    """(first byte, payload without mask) of one WebSocket frame."""
+    """Read one WebSocket frame. Return (first byte, unmasked payload)."""
     first, second = await reader.readexactly(2)
     length = second & 127
     if length >= 126:
@@ -113,12 +116,14 @@ def frame_bytes(first, payload, is_masked):
     length = len(payload)
     head = bytes([length]) if length < 126 else b"\x7e" + length.to_bytes(2, "big") if length < 65536 else b"\x7f" + length.to_bytes(8, "big")
     head = bytes([first, head[0] | (128 if is_masked else 0)]) + head[1:]
-    return head + b"\0\0\0\0" + payload if is_masked else head + payload      # a key of zeroes leaves the payload as it is
+    # An all-zero masking key leaves the payload unchanged.
+    return head + b"\0\0\0\0" + payload if is_masked else head + payload
 
 
 class Shuffler(Proxy):
-    """Each text message of a WebSocket is delivered after a time of its own, some twice: they overtake each other. Requests of REST
-    wait too. Of what opens a connection, Identify and its answer, the order is kept: nothing can come before it."""
+    """Delays each WebSocket text message by a random time and duplicates some, so that messages are reordered.
+
+    New REST connections are delayed too. The ORDERED message types open or close a session and are never delayed."""
     DELAY_S = 2.0
     DOUBLED = 0.2
     ORDERED = ("Identify", "IdentifyAck", "Bye", "Error")
@@ -127,18 +132,19 @@ class Shuffler(Proxy):
         super().__init__(target)
         self.random = random.Random(target)
         self.is_on = False
-        self.counts = {"messages": 0, "delayed": 0, "doubled": 0, "swapped": 0, "requests": 0}
+        self.counts = {"messages": 0, "delayed": 0, "duplicated": 0, "reordered": 0, "requests": 0}
         self.waiting_most = 0
 
     def delay_s(self):
-        """Most a little, some much: up to DELAY_S."""
+        """Return a random delay of up to DELAY_S, biased toward short delays."""
         return self.DELAY_S * self.random.random() ** 3
 
     async def _pass_all(self, reader, writer, back, to, is_socket):
         if not is_socket:
             if self.is_on:
                 self.counts["requests"] += 1
-                await asyncio.sleep(self.delay_s() / 4)      # peers of a Raft group pass here too
+                # Use a shorter delay, because requests between coordinators also take this path.
+                await asyncio.sleep(self.delay_s() / 4)
             await super()._pass_all(reader, writer, back, to, False)
             return
         head = await back.readuntil(b"\r\n\r\n")
@@ -153,7 +159,7 @@ class Shuffler(Proxy):
 
         async def deliver(number, data, after_s):
             await asyncio.sleep(after_s)
-            self.counts["swapped"] += bool(delivered) and delivered[-1] > number
+            self.counts["reordered"] += bool(delivered) and delivered[-1] > number
             delivered[:] = [number]
             writer.write(data)
 
@@ -168,7 +174,7 @@ class Shuffler(Proxy):
                     writer.write(data)
                     continue
                 for copy in range(1 + (self.random.random() < self.DOUBLED)):
-                    self.counts["doubled" if copy else "delayed"] += 1
+                    self.counts["duplicated" if copy else "delayed"] += 1
                     task = asyncio.ensure_future(deliver(arrived, data, self.delay_s()))
                     tasks.add(task)
                     task.add_done_callback(tasks.discard)

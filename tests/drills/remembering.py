@@ -1,4 +1,6 @@
-"""Pipelines that remember, under load, and a ledger that knows each result: one input lost or doubled shows in every later total."""
+"""Runs stateful pipelines under load and compares every result with its expected value.
+
+One pipeline computes a running total, so a single lost or duplicated input changes all later results."""
 import json
 import random
 import subprocess
@@ -15,7 +17,8 @@ stream In = Reading.from(mq, topic: "in/0")
 stream Totals = In.window({WINDOW}).aggregate(first: first(seq), seq: last(seq), sum: sum(seq)).emit(first, seq, sum, total: (prev(total) ?? 0) + sum)
     .to(mq, topic: "out/totals")
 """
-# By the time of the events, so that `perun simulate` says what must come, whatever happens meanwhile; at QoS 2, so that it comes once.
+# These streams use event time, so `perun simulate` can compute their expected results regardless of faults. They use
+# QoS 2, so each result must arrive exactly once.
 PATTERNS = """
 stream In = Reading.from(exact, topic: "in/0", time: ts)
 stream Low = In.where(kind == "low")
@@ -27,14 +30,15 @@ stream Silent = High as h .not(Low where dev == h.dev).within(40ms).emit(seq: h.
 """
 PATTERN_TOPICS = ["out/bursts", "out/met", "out/rise", "out/silent"]
 KINDS = ["low", "high", "mid", "mid", "mid", "mid", "mid", "mid"]
-QUEUE_SPARE = 500                        # inputs: their results are out before the broker has their acknowledgements
-END_MS = 10000                           # the last event comes so much later: all that waits for a time ends
+QUEUE_SPARE = 500  # Broker queue slots reserved for inputs that are processed but not yet acknowledged.
+END_MS = 10000  # The final event advances event time by this much, which fires all pending timers.
 
 
 class Readings(Source):
-    """One topic; two events a millisecond by their own clock, which never is ahead of the real one.
+    """Publishes readings to one topic. Event time advances by 1 ms every two events and never exceeds real time.
 
-    It leaves no more at the broker than that can hold for a pipeline: what a full queue drops tells nothing of perun, and D-B04 has it."""
+    Publishing pauses before the broker's queue would overflow, because such losses are not caused by perun. D-B04 tests
+    queue overflow."""
 
     def __init__(self, broker, seed, results):
         super().__init__(broker.port, ["in/0"], client_id="readings")
@@ -57,37 +61,37 @@ class Readings(Source):
 
 
 class Results(Sink):
-    """Keeps them as they came: a repetition has the same bytes."""
+    """Stores result payloads in arrival order. A duplicate is recognized by its identical payload."""
 
     def __init__(self, port, topics):
-        self.came = {topic: [] for topic in topics}
-        self.newest = dict.fromkeys(topics, 0)           # the last input that a result names
+        self.received = {topic: [] for topic in topics}
+        self.newest = dict.fromkeys(topics, 0)  # For each topic, the highest input sequence number seen in a result.
         super().__init__(port, topics, client_id="results")
 
     def _on_message(self, client, data, message):
-        self.came[message.topic].append(message.payload.decode())
+        self.received[message.topic].append(message.payload.decode())
         self.newest[message.topic] = max(self.newest[message.topic], json.loads(message.payload)["seq"])
         super()._on_message(client, data, message)
 
     def inputs_done(self):
-        """So many at least has each of the pipelines taken."""
+        """Return a lower bound on the number of inputs that every pipeline has processed."""
         totals = self.newest["out/totals"]
         return min(totals, max(self.newest.get(topic, totals) for topic in PATTERN_TOPICS))
 
-    def once(self, topic):
-        return list(dict.fromkeys(self.came[topic]))
+    def deduplicated(self, topic):
+        return list(dict.fromkeys(self.received[topic]))
 
-    def repeated(self, topics=None):
-        return sum(len(self.came[topic]) - len(set(self.came[topic])) for topic in topics or self.came)
+    def duplicate_count(self, topics=None):
+        return sum(len(self.received[topic]) - len(set(self.received[topic])) for topic in topics or self.received)
 
 
 def totals_of(count):
-    """first, seq, sum and total, of inputs 0, 1, .. count - 1."""
+    """Return the expected (first, seq, sum, total) of each window for the inputs 0 to count - 1."""
     return [(end - WINDOW, end - 1, sum(range(end - WINDOW, end)), end * (end - 1) // 2) for end in range(WINDOW, count + 1, WINDOW)]
 
 
 def simulated(folder, payloads):
-    """topic -> results of the patterns, in order."""
+    """Run PATTERNS through `perun simulate`. Return topic -> expected results in order."""
     (folder / "patterns.vpl").write_text('connector exact = mqtt(host: "127.0.0.1", port: 1)\n' + PATTERNS)
     (folder / "readings").write_text("\n".join(payloads) + "\n")
     argv = [binary(), "simulate", "--program", folder / "patterns.vpl", "--events", folder / "readings", "--time", "ts", "--topic", "--end", "drop"]
@@ -96,7 +100,7 @@ def simulated(folder, payloads):
 
 
 class Remembering:
-    """`with Remembering(drill) as under_load:`; the two pipelines run in a cluster, each with a standby."""
+    """Context manager for a cluster that runs the given stateful programs under load, each with a standby."""
 
     def __init__(self, drill, programs, **cluster_options):
         self.drill = drill
@@ -105,7 +109,7 @@ class Remembering:
         self.cluster = drill.runner.cluster(coordinators=3, **cluster_options)
         self.wall = drill.runner.wall(self.cluster) if drill.runner.can_cut() else None
         self.source = self.results = None
-        self.losses = 0                  # of states, that updates have announced
+        self.losses = 0  # Number of state resets that are expected because of program updates.
 
     def __enter__(self):
         try:
@@ -131,7 +135,6 @@ class Remembering:
         if self.wall:
             self.wall.close()
 
-    # ---- who is where ------------------------------------------------------------------------------------------------
     def placements(self):
         return {p["pipeline_name"]: p for p in self.cluster.api().get("pipeline-groups/state").json["placements"]}
 
@@ -139,7 +142,7 @@ class Remembering:
         return self.cluster.worker(self.placements()["totals"]["worker_id"])
 
     def pair(self):
-        """The worker that runs it, and the one that follows it, in sync."""
+        """Return the primary and standby workers of the `totals` pipeline."""
         placement = self.placements()["totals"]
         return self.cluster.worker(placement["worker_id"]), self.cluster.worker(placement["standby"]["worker_id"])
 
@@ -152,17 +155,17 @@ class Remembering:
         wait_until(are_in_sync, HANG_S, "a standby in sync for each pipeline", every=0.02)
 
     def pause(self):
-        """A seeded moment, under load."""
+        """Wait for a random number of results, to vary the timing of the next fault."""
         self.results.wait_distinct(self.results.distinct("out/totals") + self.random.randint(2, 40), topic="out/totals")
 
     def wait_results(self, moment, since=None):
-        """ms from this moment (monotonic), or `since`, until the first result that an input after it completes."""
-        first = wait_until(lambda: self.results.first_sent_after("out/totals", self.source, moment), HANG_S, "results to go on", every=0.002)
+        """Wait for the first result triggered by an input sent after `moment` (monotonic seconds). Return the time in
+        ms from `since`, which defaults to `moment`."""
+        first = wait_until(lambda: self.results.first_sent_after("out/totals", self.source, moment), HANG_S, "results to resume", every=0.002)
         return (first - (since or moment)) * 1000
 
-    # ---- what came -----------------------------------------------------------------------------------------------------
     def finish(self):
-        """Ends the load. Returns once nothing comes any more, and what the patterns had to give: topic -> results."""
+        """Stop the load and wait for the remaining results. Return topic -> expected results of PATTERNS."""
         self.source.stop()
         self.source.publish_one(later_ms=END_MS)
         self.source.close()
@@ -173,16 +176,16 @@ class Remembering:
         self.results.wait_quiet()
         self.results.close()
         self.drill.figure("inputs", self.source.sent, "")
-        self.drill.figure("results", sum(len(came) for came in self.results.came.values()), "")
-        self.drill.figure("results repeated", self.results.repeated(), "")
+        self.drill.figure("results", sum(len(came) for came in self.results.received.values()), "")
+        self.drill.figure("duplicate results", self.results.duplicate_count(), "")
         return wanted
 
     def totals(self):
-        came = map(json.loads, self.results.once("out/totals"))
+        came = map(json.loads, self.results.deduplicated("out/totals"))
         return [tuple(result[field] for field in ("first", "seq", "sum", "total")) for result in came]
 
     def compare(self, topic, came, wanted):
-        """Exact gates: what is missing, what nobody expects, and whether the order is that of one worker that never stopped."""
+        """Add gates for results that are missing, unexpected or out of order compared with an uninterrupted run."""
         expected, arrived = set(wanted), set(came)
         missing, foreign = [r for r in wanted if r not in arrived], [r for r in came if r not in expected]
         n = len(wanted)

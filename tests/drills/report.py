@@ -1,4 +1,4 @@
-"""The report of a run: lines for the terminal, JSON for machines, one HTML page with the failover histogram for people."""
+"""Writes drill results as terminal output, as JSON, and as an HTML page with a failover histogram."""
 import html
 import json
 import os
@@ -12,7 +12,7 @@ from tests.harness.process import ROOT
 
 PARTS = ("detect", "decide", "assign", "resume")
 COLOURS = {"detect": "#c0504d", "decide": "#e0a030", "assign": "#4f81bd", "resume": "#6aa84f"}
-NOTES_MAX, NOTE_LINES, NOTE_CHARACTERS = 4, 4, 400       # of a failure, at the end of a run
+NOTES_MAX, NOTE_LINES, NOTE_CHARACTERS = 4, 4, 400  # Limits for the failure summary at the end of a run.
 BUCKETS_MS = [1, 2, 5, 10, 15, 20, 30, 50, 75, 100, 150, 250, 500, 1000, 1500, 5000]
 STYLE = """body{font:14px/1.4 sans-serif;margin:2em;max-width:75em}table{border-collapse:collapse}td,th{padding:.2em .8em;text-align:left;
 border-bottom:1px solid #ccc}td.n{text-align:right}.PASS{color:#2a7a2a}.FAIL,.ERROR{color:#b00}.bar{display:inline-block;height:1em}pre{background:#f4f4f4;padding:.6em}"""
@@ -31,7 +31,7 @@ def machine():
 def gate_line(drill, gate):
     word = "ok" if gate["is_met"] else "MISSED"
     if not gate["is_met"] and gate not in drill.missed():
-        word = "MISSED (shown only: quick)"
+        word = "MISSED (not enforced in a quick run)"
     elif drill.is_indicative(gate):
         word += " (indicative)"
     return f"{gate['name']:<42}{gate['value']:>12.4g} {gate['unit']:<8}{gate['relation']} {gate['limit']:<8g} n {gate['n']:<8} {word}"
@@ -43,7 +43,7 @@ def parts_summary(parts):
 
 
 def reason(drill):
-    """Why a drill failed, in one line: its gates that were missed and what stopped it. Empty for one that did not."""
+    """Return one line with the drill's missed gates and its exception. The line is empty if there are none."""
     missed = [] if drill.skipped else drill.missed()
     parts = [f"{g['name']}: {g['value']:.4g} {g['unit']}".rstrip() + f", wanted {g['relation']} {g['limit']:g}, n {g['n']}" for g in missed]
     return "; ".join(parts + ([" | ".join(line.strip() for line in drill.problem.splitlines() if line.strip())] if drill.problem else []))
@@ -66,7 +66,7 @@ def print_drill(drill):
 
 
 def print_failures(drills):
-    """What is known of each drill that failed, in few lines: they stand at the end, where a log that was cut still has them."""
+    """Print a short summary of each failed drill. This is printed last, so that it survives log truncation."""
     for drill in drills:
         if drill.outcome() not in ("FAIL", "ERROR"):
             continue
@@ -106,12 +106,12 @@ def section(drill):
     proofs = ", ".join(f"{what}: {count}" for what, count in drill.proofs.items()) or "nothing"
     outcome = drill.outcome()
     return (f"<h2 id='{drill.id}'>{drill.id} <span class={outcome}>{outcome}</span> {html.escape(drill.about['title'])}</h2>"
-            f"<p>n {drill.n}, seed {drill.seed}; injected and proven: {html.escape(proofs)}</p>"
+            f"<p>n {drill.n}, seed {drill.seed}; injected faults: {html.escape(proofs)}</p>"
             f"<table><tr><th>Gate or figure<th>Value<th>Limit<th>n<th></tr>{rows}</table>{histogram(drill.parts)}{notes}")
 
 
 def histogram(parts):
-    """Failovers by total time; each bar is divided into the mean shares of its four parts."""
+    """Return an HTML histogram of failover times. Each bar shows the relative duration of the four phases."""
     if not parts:
         return ""
     totals = [sum(p.values()) for p in parts]

@@ -1,4 +1,4 @@
-"""A cluster under a drill: load with its ledger, injectors that prove that they bit, and checks of what must hold afterwards."""
+"""The test rig for drills. It runs a cluster under load, injects faults and checks invariants afterwards."""
 import json
 import os
 import random
@@ -12,15 +12,16 @@ from tests.drills.ledger import Load
 from tests.drills.timeline import Timeline, split
 from tests.harness.process import PATIENCE_S, ROOT, Process, WaitTimeout, wait_until
 
-INFLIGHT = 20                            # default window: the most that one migration of one pipeline may repeat
+INFLIGHT = 20  # The default in-flight limit, which bounds the duplicates per pipeline and failover.
 FD_SLACK = 1.05
 MIGRATION_S_MAX = 10
-HANG_S = 60.0                            # for what takes seconds at worst: longer waits only tell that it will not come
+HANG_S = 60.0  # Timeout for steps that normally take a few seconds at most.
 GROUP_PIPELINES = 100
-EVENTS_S, EVENTS_S_QUICK = 2000, 500     # half of what a quick run costs is its load
+# Quick runs use a lower event rate because the load accounts for half of their cost.
+EVENTS_S, EVENTS_S_QUICK = 2000, 500
 LAST_EVENTS_S = 40
-LOSING_S = 5.0                           # of silence, where the broker may lose events: those never come
-MEAN_N_MIN = 20                          # below it a mean of repetitions is indicative
+LOSING_S = 5.0  # How long to wait for missing outputs in drills that allow the broker to lose events.
+MEAN_N_MIN = 20  # Minimum number of samples for enforcing the mean duplicate count in a quick run.
 QUIET_S = 10
 SLOW_MS = 100
 WRITERS = ROOT / "tests/drills/writers.py"
@@ -32,40 +33,44 @@ def filter_program(topic_in, topic_out):
 
 
 def numbered_program(topic_in, topic_out):
-    """Passes every event on, and watches the numbers of its topic for gaps."""
+    """Return a program that outputs every event and detects gaps in the input sequence numbers."""
     return f'stream All = SensorReading.from(mq, topic: "{topic_in}", sequence: "n").where(temperature > 0.0).to(mq, topic: "{topic_out}")\n'
 
 
 def wait_current(cluster, timeout=HANG_S):
-    """What `cluster.api()` says from here on is of the processes that run now: a killed worker is "ready" until its loss is applied there."""
+    """Wait until `cluster.api()` reflects the currently running processes.
+
+    A coordinator shows a killed worker as "ready" until it has applied the log entry for the loss."""
     for worker in cluster.workers:
         if worker.process.is_alive():
             wait_until(lambda w=worker: w.api.get("/readyz").status == 200, timeout, f"/readyz of {worker.id}")
-    wait_until(lambda: cluster.api().get("workers?consistency=strong").taken(), timeout, "the coordinator that is asked to have what the leader has")
+    wait_until(lambda: cluster.api().get("workers?consistency=strong").taken(), timeout, "the queried coordinator to catch up with the leader")
 
 
 def when_quiet(wrong):
-    """wrong(): 0 as soon as it is, else what it stays. What follows a moment later everywhere may be under way still, or again."""
+    """Poll `wrong()` until it returns 0, so that transient differences are ignored. On timeout, return its value."""
     try:
-        wait_until(lambda: wrong() == 0, QUIET_S, "quiet", every=0.05)
+        wait_until(lambda: wrong() == 0, QUIET_S, "the cluster to converge", every=0.05)
         return 0
     except WaitTimeout:
         return wrong()
 
 
 class Rig:
-    """`with Rig(drill) as rig:`; the cluster runs `pipelines` filters under `rate` events a second inside (EVENTS_S)."""
+    """Context manager for a cluster that runs `pipelines` filter pipelines at a total of `rate` events per second."""
 
     def __init__(self, drill, coordinators=3, workers=4, pipelines=4, rate=None, broker_extra="", is_walled=False, group_settings=None, is_numbered=False,
                  connector=None, **cluster_options):
         self.drill = drill
-        self.is_numbered = is_numbered   # every event comes out, and those that the broker loses on the way in are reported as gaps
+        # If true, the pipelines output every event and report inputs lost by the broker as gaps.
+        self.is_numbered = is_numbered
         self.random = random.Random(drill.seed)
         options = {**cluster_options, **({"broker_extra": broker_extra} if broker_extra else {})}
-        is_patient = drill.is_quick and drill.about.get("is_patient", False)      # a quick run shares its machine: it may stand still for a second
+        # Quick runs share the machine with other tests, so processes may stall for a second.
+        is_patient = drill.is_quick and drill.about.get("relaxed_timeouts", False)
         self.cluster = drill.runner.cluster(coordinators=coordinators, workers=workers, is_patient=is_patient, **options)
         self.group_settings = group_settings or {}
-        self.connector = connector or {}         # parameters of the programs' connector
+        self.connector = connector or {}  # Additional parameters for the MQTT connector.
         self.wall = drill.runner.wall(self.cluster) if is_walled else None
         self.names = [f"{self._group(n)}/p{n % GROUP_PIPELINES}" for n in range(pipelines)]
         self.rate = rate or (EVENTS_S_QUICK if drill.is_quick else EVENTS_S)
@@ -74,8 +79,10 @@ class Rig:
         self.disk = None
         self.slow = []                   # (begin, end, parts, topics) of failovers that took longer than SLOW_MS
         self.timeline = Timeline()
-        self.stood_ns = 0                # when the last freeze or cut had bitten: until then its victim may have delivered
-        self.faults = []                 # (ns, what, topics): what each repetition is charged to
+        # Time at which the last freeze or partition took effect. The affected worker may have produced output until
+        # then.
+        self.stood_ns = 0
+        self.faults = []  # (ns, name, topics) of each fault, for attributing duplicates and losses.
         self.fds_before = {}
         self._tick = threading.Event()
 
@@ -109,7 +116,7 @@ class Rig:
         if self.wall:
             self.wall.close()
 
-    # ---- the control-plane load ------------------------------------------------------------------------------------------
+    # Control-plane load.
     def _start_writers(self):
         if self.drill.writes_s == 0:
             return
@@ -117,17 +124,18 @@ class Rig:
         self.writers = Process("writers", argv, self.cluster.folder)
         self.writers.has_stdin = True
         self.writers.start()
-        self.writers.wait_line("writing", HANG_S)        # a drill may be over sooner than an interpreter has started
+        # A short drill could otherwise finish before the writers have started.
+        self.writers.wait_line("writing", HANG_S)
 
     def _settle_writers(self):
-        """Ends the clients; what they were promised must be there, on every coordinator."""
+        """Stop the control-plane clients and check that every coordinator has all acknowledged writes."""
         if self.writers is None:
             return
         os.write(self.writers.stdin_fd, b"\n")
         found = json.loads(self.writers.wait_line("writers {", 60).split(" ", 1)[1])
         drill, n = self.drill, found["operations"]
         drill.gate("acknowledged writes lost or undone", found["lost"], 0, "", n=n, is_exact=True)
-        drill.gate("strong reads of something else", found["wrong_reads"], 0, "", n=n, is_exact=True)
+        drill.gate("incorrect strong reads", found["wrong_reads"], 0, "", n=n, is_exact=True)
         drill.gate("share of operations that succeeded", 1 - found["failed"] / max(1, n), 0.999, "", n=n, is_minimum=True, is_exact=True)
         drill.figure("slowest control-plane operation", found["slowest_ms"], "ms")
         if found["first"]:
@@ -141,16 +149,16 @@ class Rig:
         program = numbered_program if self.is_numbered else filter_program
         spec = {"name": group, "pipelines": [{"name": f"p{n}", "source": program(i, o)} for n, (i, o) in enumerate(topics)], **settings}
         api = self.cluster.api()
-        wait_until(lambda: api.post("pipeline-groups", spec).taken(), HANG_S, f"the group {group} to be taken")
+        wait_until(lambda: api.post("pipeline-groups", spec).taken(), HANG_S, f"the group {group} to be created")
         wait_until(lambda: api.get(f"pipeline-groups/{group}").json["status"] == "running", HANG_S, f"the group {group} to run")
 
-    # ---- who is where -----------------------------------------------------------------------------------------------
+    # Placement and cluster status.
     def topics_of(self, worker_id):
         placements = self.cluster.placements()
         return [n for n, name in enumerate(self.names) if placements[name][0] == worker_id]
 
     def loaded_worker(self):
-        """A random living worker that runs at least one pipeline under load."""
+        """Return a random worker that runs at least one of the pipelines under load."""
         placements = self.cluster.placements()
         ids = sorted({placements[name][0] for name in self.names} - {""})
         return self.cluster.worker(self.random.choice(ids))
@@ -160,27 +168,27 @@ class Rig:
         return all(placements[name][1] == "Running" and placements[name][0] for name in self.names)
 
     def owners(self):
-        """Who runs what, as every coordinator will say: name -> worker id."""
+        """Return pipeline name -> worker id for the pipelines under load."""
         return {name: worker for name, (worker, _) in self.cluster.placements().items() if name in self.names}
 
     def wait_whole(self, timeout=HANG_S):
-        """One leader, every process up is ready and every pipeline runs."""
+        """Wait until there is a leader, all live workers are ready and all pipelines are running."""
         self.cluster.wait_leader(timeout)
         wait_current(self.cluster, timeout)
         self.cluster.wait_workers_ready(timeout)
         wait_until(self.all_running, timeout, "all pipelines to run", every=0.01)
 
     def pause(self, low=0.05, high=0.3):
-        """A seeded moment against heartbeats and timers, under load."""
+        """Let the load run for a random time, so that faults do not align with heartbeats and timers."""
         self.load.wait_some(self.random.uniform(low, high))
 
-    # ---- injectors ---------------------------------------------------------------------------------------------------
+    # Fault injection. All returned times are monotonic nanoseconds.
     def fault(self, what, topics, moment=None):
         self.faults.append((moment or time.monotonic_ns(), what, topics))
         return self.faults[-1][0]
 
     def kill(self, node):
-        """SIGKILL to a worker or coordinator; returns the moment and the topics that were there."""
+        """Kill a worker or coordinator with SIGKILL. Return the time and the topics of its pipelines."""
         topics = self.topics_of(node.id)
         moment = self.fault("SIGKILL", topics)
         node.process.kill()
@@ -190,7 +198,7 @@ class Rig:
     kill_worker = kill
 
     def freeze(self, node):
-        """A worker or coordinator stands still; returns the moment and the topics that were there."""
+        """Suspend a worker or coordinator. Return the time and the topics of its pipelines."""
         topics = self.topics_of(node.id)
         moment = self.fault("freeze", topics)
         node.process.freeze()
@@ -209,19 +217,20 @@ class Rig:
     thaw_worker = thaw
 
     def cut(self, workers, servers, what):
-        """Drops all packets between these workers and these coordinators or brokers; returns the moment."""
+        """Drop all packets between the workers and the servers (coordinators or brokers). Return the time."""
         topics = sorted(t for w in workers for t in self.topics_of(w.id))
         moment = self.wall.cut(workers, servers)
         self.stood_ns = time.monotonic_ns()
         return self.fault(what, topics, moment)
 
     def cut_peers(self, coordinator, what):
-        """Drops what a coordinator and the others say to each other; clients and workers still reach all of them. Returns the moment."""
+        """Drop Raft traffic between this coordinator and its peers. Clients and workers are unaffected. Return the
+        time."""
         others = [c for c in self.cluster.coordinators if c is not coordinator]
         return self.fault(what, [], self.wall.cut_peers(coordinator, others))
 
     def delay(self, delay_ms, jitter_ms, what):
-        """Packets between coordinators take longer, each way, until heal(what)."""
+        """Delay packets between coordinators in both directions until heal() is called."""
         moment = self.fault(what, [])
         self.wall.delay(self.cluster.coordinators, delay_ms, jitter_ms)
         return moment
@@ -230,16 +239,16 @@ class Rig:
         self.drill.prove(what, self.wall.heal() > 0)
         return time.monotonic_ns()
 
-    # ---- what followed ------------------------------------------------------------------------------------------------
+    # Observing recovery.
     def lines(self):
         processes = [c.process for c in self.cluster.coordinators] + [w.process for w in self.cluster.workers]
         return self.timeline.read(processes)
 
     def wait_elsewhere(self, moment, victim, topics, still_delivers=False, timeout=HANG_S):
-        """Waits until each of these pipelines runs on another worker and has delivered an event sent after the fault; if the
-        victim still delivers meanwhile, an event sent after it ran elsewhere.
+        """Wait until each pipeline runs on another worker and has delivered an event sent after the fault.
 
-        Returns topic -> (ns of that delivery, the line that says running)."""
+        If the victim can still deliver, only events sent after the takeover count. Return topic -> (delivery time in
+        ns, the new worker's `running` log line)."""
         deadline = time.monotonic() + timeout
         while True:
             self.lines()
@@ -247,7 +256,7 @@ class Rig:
             if None not in running.values():
                 break
             if time.monotonic() > deadline:
-                raise WaitTimeout(f"pipelines {[self.names[t] for t, r in running.items() if r is None]} did not run elsewhere within {timeout} s")
+                raise WaitTimeout(f"pipelines {[self.names[t] for t, r in running.items() if r is None]} did not fail over within {timeout} s")
             self._tick.wait(0.004)
         left = deadline - time.monotonic() + 1
         still_delivers = still_delivers or not self.drill.runner.is_instant
@@ -255,7 +264,7 @@ class Rig:
         return {t: (self.load.wait_after([t], begins[t], left)[t], running[t]) for t in topics}
 
     def wait_running_elsewhere(self, moment, victim, topics, timeout=HANG_S):
-        """Waits until these pipelines run on another worker and deliver."""
+        """Wait until these pipelines run on another worker and produce output."""
         self.wait_running_lines(moment, victim, topics, timeout)
         self.load.wait_after(topics, time.monotonic_ns())
 
@@ -265,22 +274,23 @@ class Rig:
         def all_said():
             said = self.lines().all("pipeline_state", moment, state="running")
             return wanted <= {s.fields["pipeline"] for s in said if s.process != victim.id}
-        wait_until(all_said, timeout, f"{sorted(wanted)[:5]}.. to run elsewhere than on {victim.id}", every=0.004)
+        wait_until(all_said, timeout, f"{sorted(wanted)[:5]}... to run on a worker other than {victim.id}", every=0.004)
 
     def wait_settled(self):
-        """No move is under way, and every pipeline runs."""
-        wait_until(lambda: not self.cluster.api().get("migrations?active=true").json["migrations"] and self.all_running(), HANG_S, "moves to end")
+        """Wait until no migration is active and all pipelines are running."""
+        wait_until(lambda: not self.cluster.api().get("migrations?active=true").json["migrations"] and self.all_running(), HANG_S, "migrations to finish")
 
     def wait_said(self, event, since, timeout=HANG_S, **fields):
-        """The first log line of an event from `since` on."""
-        return wait_until(lambda: self.lines().first(event, since, **fields), timeout, f"a line {event} {fields}", every=0.002)
+        """Wait for the first log line with this event and these fields at or after `since`, and return it."""
+        return wait_until(lambda: self.lines().first(event, since, **fields), timeout, f"the log event {event} {fields}", every=0.002)
 
     def _running_elsewhere(self, moment, victim, topic):
         found = self.timeline.all("pipeline_state", moment, pipeline=self.names[topic], state="running")
         return next((said for said in found if said.process != victim.id), None)
 
     def measure_failover(self, moment, victim, topics, still_delivers=False):
-        """ms from the fault until the last of its pipelines delivers elsewhere; its split goes to the drill."""
+        """Return the time in ms from the fault until all affected pipelines produce output on other workers. Record the
+        failover phases in the drill."""
         delivered = self.wait_elsewhere(moment, victim, topics, still_delivers)
         resumed = max(ns for ns, _ in delivered.values())
         parts = split(self.timeline, moment, victim.id, [line for _, line in delivered.values()], resumed)
@@ -290,12 +300,13 @@ class Rig:
             self.slow.append((moment, resumed, parts, topics))
         return (resumed - moment) / 1e6
 
-    # ---- the ledger, charged to faults -------------------------------------------------------------------------------
+    # Delivery checks.
     def settle(self, doubled_max=INFLIGHT, doubled_mean_max=1.0, lost_max=0, is_ordered=True):
-        """Ends the load, compares exactly and states the gates of delivery."""
+        """Stop the load, compare outputs with inputs, and add gates for losses, duplicates and ordering."""
         self._settle_writers()
         self._say_disk()
-        if self.is_numbered:             # a gap is known by the number behind it: the last events come so slowly that no queue is full of them
+        # A gap is detected only when a later event arrives. Send the last events slowly so that no queue drops them.
+        if self.is_numbered:
             self.load.rate(LAST_EVENTS_S).wait_after(range(len(self.names)), time.monotonic_ns())
         result = self.load.finish(PATIENCE_S if lost_max == 0 else LOSING_S)
         drill, per_fault = self.drill, self.doubled_per_fault(result)
@@ -304,17 +315,18 @@ class Rig:
         drill.figure("expected", result["expected"], "events")
         drill.figure("received", result["received"], "events")
         drill.gate("lost", len(result["lost"]), lost_max, "events", is_exact=True, n=result["expected"])
-        drill.gate("not asked for", len(result["foreign"]), 0, "events", is_exact=True, n=result["expected"])
+        drill.gate("unexpected outputs", len(result["foreign"]), 0, "events", is_exact=True, n=result["expected"])
         if is_ordered:
             drill.gate("out of order", len(result["disordered"]), 0, "events", is_exact=True, n=result["expected"])
         if result["sent_again"] or result["repeated_to_sink"]:
-            drill.figure("repeated by the load itself after a broken connection", result["sent_again"] + result["repeated_to_sink"], "events")
-        hit = sum(max(1, len(topics)) for _, _, topics in self.faults)       # a broker takes all pipelines with it, a worker its own
+            drill.figure("duplicates caused by load generator reconnects", result["sent_again"] + result["repeated_to_sink"], "events")
+        hit = sum(max(1, len(topics)) for _, _, topics in self.faults)  # Count each fault once per affected pipeline.
         mean = len(result["doubled"]) / max(1, hit)
-        drill.gate("doubled, worst pipeline of a fault", worst, doubled_max, "events", is_exact=True, n=max(1, len(self.faults)))
-        # How much a live owner has in flight when it is cut off is chance, as a time is: a mean of few tells little, unless none may be.
-        drill.gate("doubled per pipeline and fault, mean", mean, doubled_mean_max, "events", is_exact=doubled_mean_max == 0 or hit >= MEAN_N_MIN, n=max(1, hit))
-        drill.figure("doubled", len(result["doubled"]), "events")
+        drill.gate("duplicates per pipeline and fault, max", worst, doubled_max, "events", is_exact=True, n=max(1, len(self.faults)))
+        # The number of events in flight at a fault is random. Quick runs therefore enforce the mean only if there are
+        # enough samples or no duplicates are allowed.
+        drill.gate("duplicates per pipeline and fault, mean", mean, doubled_mean_max, "events", is_exact=doubled_mean_max == 0 or hit >= MEAN_N_MIN, n=max(1, hit))
+        drill.figure("duplicates", len(result["doubled"]), "events")
         if result["lost"]:
             drill.note(f"lost (topic, seq, sent ns): {result['lost'][:20]}; faults near: {self._faults_near(result['lost'][0][2])}")
         if result["disordered"]:
@@ -322,19 +334,20 @@ class Rig:
         return result
 
     def _say_disk(self):
-        """What the disk took meanwhile, beside each slow failover, and how long pipelines that it did not touch stood still: so did the machine."""
+        """Report disk latency. For each slow failover, also report the output gap of unaffected pipelines, which
+        reveals a stall of the whole machine."""
         self.disk.stop()
         values = [ms for _, ms in self.disk.samples]
         for label, q in (("p50", 0.5), ("p99", 0.99), ("max", 1.0)):
-            self.drill.figure(f"disk: 4 KiB kept, {label}", quantile(values, q), "ms")
+            self.drill.figure(f"disk: 4 KiB synced write, {label}", quantile(values, q), "ms")
         for begin, end, parts, topics in self.slow:
             rounded = {k: round(v, 1) for k, v in (parts or {}).items()}
             still = max((self.load.largest_gap_ms(t, begin, end) for t in range(self.load.topics) if t not in topics), default=0.0)
-            self.drill.note(f"slow failover {(end - begin) / 1e6:.0f} ms {rounded}: a write to the disk took {self.disk.worst_ms(begin, end):.0f} ms meanwhile,"
-                            f" a bystander was silent for {still:.0f} ms")
+            self.drill.note(f"slow failover {(end - begin) / 1e6:.0f} ms {rounded}: the slowest concurrent disk write took {self.disk.worst_ms(begin, end):.0f} ms,"
+                            f" and an unaffected pipeline paused for {still:.0f} ms")
 
     def doubled_per_fault(self, result):
-        """(number of the last fault before it, topic) -> repetitions."""
+        """Return (number of the preceding fault, topic) -> duplicate count."""
         per_fault = {}
         for topic, _, ns in result["doubled"]:
             number = sum(1 for fault in self.faults if fault[0] <= ns)
@@ -342,7 +355,8 @@ class Rig:
         return per_fault
 
     def lost_per_fault(self, result):
-        """number of the last fault before it was sent (or soon after) -> lost events."""
+        """Return fault number -> lost event count. An event is attributed to the last fault up to 0.5 s after it was
+        sent."""
         per_fault = {}
         for _, _, ns in result["lost"]:
             number = sum(1 for fault in self.faults if fault[0] <= ns + 500_000_000)
@@ -350,7 +364,7 @@ class Rig:
         return per_fault
 
     def metric(self, name):
-        """The sum of a metric's samples over the living workers."""
+        """Return the sum of a metric over all series and all live workers."""
         total = 0.0
         for worker in self.cluster.workers:
             if worker.process.is_alive():
@@ -361,12 +375,12 @@ class Rig:
     def _faults_near(self, ns):
         return [(n, what, topics, round((at - ns) / 1e6)) for n, (at, what, topics) in enumerate(self.faults) if abs(at - ns) < 2e9]
 
-    # ---- what must hold after every drill ------------------------------------------------------------------------------
     def check_after(self):
-        """Equal state everywhere, no old migration, no leak of descriptors, conservation of events."""
+        """Check that the coordinators agree, no migration is stuck, all inputs are accounted for and no descriptors
+        leaked."""
         drill, cluster = self.drill, self.cluster
         wait_until(lambda: len({c.raft()["commit_index"] for c in cluster.alive()}) == 1, HANG_S, "equal commit indexes")
-        drill.gate("different pictures of the cluster", when_quiet(lambda: self._pictures() - 1), 0, "", is_exact=True, n=len(cluster.alive()))
+        drill.gate("diverging cluster views", when_quiet(lambda: self._pictures() - 1), 0, "", is_exact=True, n=len(cluster.alive()))
         active = cluster.api().get("migrations?active=true&limit=1000").json["migrations"]
         old = [m for m in active if m.get("elapsed_ms", 0) > MIGRATION_S_MAX * 1000]
         drill.gate("migrations older than 10 s", len(old), 0, "", is_exact=True, n=1)
@@ -383,6 +397,7 @@ class Rig:
         return {c.process: c.process.fd_count() for c in self.cluster.coordinators if c.process and c.process.is_alive()}
 
     def _fds_grown(self):
-        """Descriptors beyond 5 % more than before, of coordinators that lived through; five are open for our own requests."""
+        """Count leaked descriptors on coordinators that were not restarted. Allow 5% growth, plus five for the drill's
+        own connections."""
         after = self._fds()
         return sum(max(0, after[process] - int(count * FD_SLACK) - 5) for process, count in self.fds_before.items() if process in after)

@@ -1,4 +1,4 @@
-"""Where a drill runs: `local`, on processes of this machine, or `compose`, on containers. Scenarios see the same nodes, injectors and logs."""
+"""Runners give scenarios the same interface to a cluster of local processes (`local`) or containers (`compose`)."""
 import os
 
 from tests.drills.wall import Wall
@@ -6,7 +6,7 @@ from tests.harness.broker import kind
 from tests.harness.cluster import Cluster
 from tests.harness.phases import Skip
 
-INSIDE = "PERUN_DRILLS_INSIDE"           # set and not empty: in namespaces of our own
+INSIDE = "PERUN_DRILLS_INSIDE"  # This environment variable is non-empty when the drills run in private namespaces.
 NO_NAMESPACES = "needs network namespaces (unshare --net), which are not permitted here"
 # mosquitto serves no client while it saves its database, which takes seconds on a busy disk. That is a fault that the
 # drill did not inject, and it duplicates outputs during a planned move. mosquitto still saves when it shuts down.
@@ -15,7 +15,8 @@ NO_AUTOSAVE = "autosave_interval 0\n"
 
 class Local:
     name = "local"
-    is_instant = True                    # a kill has bitten when its moment is taken; where not, a victim may deliver after it
+    # True if a kill takes effect immediately. Otherwise the victim may produce output after the recorded fault time.
+    is_instant = True
 
     @staticmethod
     def cluster(broker_extra="", is_patient=False, **options):
@@ -39,7 +40,7 @@ class Local:
 
     @staticmethod
     def refuses(_about):
-        """Why this drill cannot run here, or None."""
+        """Return the reason why this runner cannot run the drill, or None."""
         return None
 
 
@@ -49,9 +50,9 @@ class Compose:
 
     @staticmethod
     def cluster(broker_extra="", is_patient=False, **options):
-        from tests.harness.compose import ComposeCluster         # only where there is an engine
+        from tests.harness.compose import ComposeCluster  # Imported lazily because it requires a container engine.
         if broker_extra:
-            raise Skip("the broker's image has its settings")
+            raise Skip("the broker configuration is fixed in the container image")
         return ComposeCluster(**options)
 
     @staticmethod

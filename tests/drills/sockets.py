@@ -1,13 +1,16 @@
-"""The TCP sockets of this network namespace, as the kernel has them: what `ss` shows."""
+"""Lists the TCP sockets of the current network namespace, using `ss`."""
 import collections
 import re
 import subprocess
 
-Socket = collections.namedtuple("Socket", "state unread_bytes unsent_bytes local_port peer_port pids")      # unsent: or not yet acknowledged
+# unsent_bytes includes bytes that were sent but not yet acknowledged.
+Socket = collections.namedtuple("Socket", "state unread_bytes unsent_bytes local_port peer_port pids")
 
 
 def sockets(*options):
-    """Those that ss chooses by these options, or by a filter of ports: one of states takes that column away. `pids` is empty without -p."""
+    """Return the sockets selected by these `ss` options or port filters. `pids` is empty without -p.
+
+    Do not filter by state, because `ss` then omits the state column."""
     def port(end):
         return int(end.rsplit(":", 1)[1].replace("*", "0"))
 
@@ -18,5 +21,5 @@ def sockets(*options):
 
 
 def connections(pid, *options):
-    """(local port, peer port) of the sockets of a process."""
+    """Return (local port, peer port) for each socket of a process."""
     return {(one.local_port, one.peer_port) for one in sockets("-p", *options) if pid in one.pids}

@@ -1,7 +1,6 @@
-"""What the processes say of a failure: log lines of coordinators and workers, put on the clock of the ledger.
+"""Merges coordinator and worker logs into one timeline on the monotonic clock, which the ledger also uses.
 
-Lines carry wall time in whole milliseconds; the offset to the monotonic clock is taken once, at the start of a drill.
-"""
+Log lines have wall-clock timestamps in milliseconds. The offset between the clocks is measured once per drill."""
 import bisect
 import datetime
 import itertools
@@ -14,7 +13,7 @@ LOG_RESOLUTION_NS = 1_000_000
 
 
 class Said:
-    """One log line: when (monotonic ns, start of its millisecond), who, which event, with which fields."""
+    """A parsed log line. `ns` is its timestamp on the monotonic clock, with millisecond resolution."""
 
     def __init__(self, ns, process, event, text):
         self.ns, self.process, self.event, self.text = ns, process, event, text
@@ -24,32 +23,33 @@ class Said:
 class Timeline:
     def __init__(self):
         self.offset_ns = time.time_ns() - time.monotonic_ns()
-        self._taken = {}
-        self.said = []
+        self._lines_read = {}
+        self.lines = []
 
     def read(self, processes):
-        """Takes in the new lines of harness processes (each with a name that stays through restarts)."""
+        """Add the new log lines of these processes. Processes are tracked by name, which is stable across restarts."""
         grown = []
         for process in processes:
             if process is None:
                 continue
-            begin = self._taken.get(process.name, 0)
+            begin = self._lines_read.get(process.name, 0)
             lines = process.lines[begin:]
-            self._taken[process.name] = begin + len(lines)
+            self._lines_read[process.name] = begin + len(lines)
             for line in lines:
                 match = LINE.match(line)
                 if match:
                     at = datetime.datetime.fromisoformat(match[1]).replace(tzinfo=datetime.timezone.utc)
                     wall_ns = round(at.timestamp() * 1000) * 1_000_000
                     grown.append(Said(wall_ns - self.offset_ns, process.name, match[4], match[5]))
-        self.said += grown
-        self.said.sort(key=lambda s: s.ns)
+        self.lines += grown
+        self.lines.sort(key=lambda s: s.ns)
         return self
 
     def all(self, event, since_ns, until_ns=None, **fields):
-        """Lines of an event from `since_ns` on whose fields match; a line counts from the end of its millisecond."""
-        begin = bisect.bisect_right(self.said, since_ns - LOG_RESOLUTION_NS, key=lambda s: s.ns)      # a long campaign says much
-        return [s for s in itertools.islice(self.said, begin, None) if s.event == event and (until_ns is None or s.ns < until_ns)
+        """Return the lines with this event and these fields from `since_ns` on, including that same millisecond."""
+        # Use binary search because a long campaign logs many lines.
+        begin = bisect.bisect_right(self.lines, since_ns - LOG_RESOLUTION_NS, key=lambda s: s.ns)
+        return [s for s in itertools.islice(self.lines, begin, None) if s.event == event and (until_ns is None or s.ns < until_ns)
                 and all(s.fields.get(k) == v for k, v in fields.items())]
 
     def first(self, event, since_ns, until_ns=None, **fields):
@@ -58,11 +58,14 @@ class Timeline:
 
 
 def split(timeline, fault_ns, victim, running, resumed_ns):
-    """detect / decide / assign / resume in ms of one failover, or None if a line is missing. `running`: lines of its pipelines' new owners.
+    """Split one failover into phases. Return their durations in ms, or None if a log line is missing.
 
-    detect: fault -> the coordinator that held the worker notices; decide: -> the loss is committed on the leader;
-    assign: -> the last moved pipeline is subscribed at its new worker; resume: -> its first output. A broker that resumes a session
-    delivers before it confirms the subscription, so resume is often 0."""
+    `running` contains the log lines in which the new workers report the pipelines as running. The phases are:
+    - detect: from the fault until the worker's coordinator logs the disconnect.
+    - decide: until the leader commits the loss.
+    - assign: until the last pipeline has subscribed on its new worker.
+    - resume: until output resumes. This is often 0, because a broker that resumes a session delivers messages before it
+      confirms the subscription."""
     noticed = timeline.first("worker_disconnected", fault_ns, resumed_ns, worker=victim)
     decided = timeline.first("worker_lost", fault_ns, resumed_ns, worker=victim)
     if noticed is None or decided is None:

@@ -1,6 +1,7 @@
-"""Cuts and delays between processes on one loopback: each node runs under a group id of its own, and nft drops by group, port and direction.
+"""A firewall that partitions or delays loopback traffic between local processes.
 
-Only inside a network namespace of our own. Each cut counts what it drops; a cut that dropped nothing did not bite."""
+Each node runs under its own group id, which lets nftables match its packets. The rules count dropped packets, so that a
+drill can verify that a partition had an effect. Use this only in a private network namespace."""
 import time
 
 from tests.drills.sockets import connections
@@ -14,23 +15,23 @@ class Wall:
     def __init__(self, cluster):
         link.apply("")
         self.folder = cluster.folder
-        self.groups = {}                 # node -> group id, set before it starts
+        self.groups = {}  # node -> group id. It must be assigned before the node starts.
         self.delayed = None
         for number, node in enumerate([*cluster.workers, *cluster.coordinators]):
             self.groups[node] = GROUP_FIRST + number
             node.prefix = ["setpriv", "--regid", str(self.groups[node]), "--clear-groups", "--pdeathsig", "KILL", "--"]
 
     def cut(self, nodes, servers):
-        """Drops everything between these nodes and these servers' ports, both ways, connections of now and of later."""
+        """Drop all packets between these nodes and servers, in both directions, for existing and new connections."""
         return self._add([rule for node in nodes for rule in self._between(node, {s.port for s in servers})])
 
     def cut_peers(self, node, peers):
-        """Drops what one coordinator and these others say to each other on their Raft ports; everybody else reaches all of them."""
+        """Drop Raft traffic between one coordinator and these peers. Other traffic is unaffected."""
         mine = [f"tcp {side} {node.raft_port} counter name dropped drop" for side in ("dport", "sport")]
         return self._add(mine + self._between(node, {p.raft_port for p in peers}))
 
     def cut_server(self, node):
-        """Nobody reaches this server any more."""
+        """Drop all packets to this node's port."""
         return self._add([f"tcp dport {node.port} counter name dropped drop"])
 
     def _between(self, node, ports):
@@ -44,13 +45,13 @@ class Wall:
 
     @staticmethod
     def _add(rules):
-        """Returns the moment before: looking for connections takes its time, too."""
+        """Install the rules. Return the time just before, which excludes the slow lookup of existing connections."""
         moment = time.monotonic_ns()
         link.apply("".join(f"add rule {link.TABLE} out {rule}\n" for rule in rules))
         return moment
 
     def delay(self, coordinators, delay_ms, jitter_ms):
-        """Every packet between Raft ports takes so much longer, each way."""
+        """Delay every packet to or from the Raft ports."""
         ports = ",".join(str(c.raft_port) for c in coordinators)
         argv = ["/usr/bin/python3", ROOT / "tests/harness/link.py", "delay", ports, delay_ms, jitter_ms]
         self.delayed = Process("delay", argv, self.folder).start()
@@ -61,7 +62,7 @@ class Wall:
         return link.counters()[name]
 
     def heal(self):
-        """Lifts every cut and delay; returns how many packets they have dropped or held."""
+        """Remove all partitions and delays. Return the number of packets that were dropped or delayed."""
         count = sum(link.heal().values())
         if self.delayed:
             self.delayed.terminate()
@@ -71,7 +72,7 @@ class Wall:
 
     @staticmethod
     def connections_of(node):
-        """(local port, peer port) of the connections that it has, also of those that it still tries to make or to end."""
+        """Return (local port, peer port) for the node's connections, including those that are opening or closing."""
         return connections(node.process.pid)
 
     def close(self):

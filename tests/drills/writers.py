@@ -1,9 +1,13 @@
-"""The control-plane load of a drill, as a process of its own: clients that create, read, change and delete connectors, with a ledger.
+"""Generates control-plane load for a drill. Clients create, read, update and delete connectors.
 
-usage: writers.py CLIENTS OPS_S SEED URL...        says `writing` when it does, until a line comes on standard input; then the ledger is checked
-                                                   against every coordinator and one JSON object says what was found
-A write whose answer is lost or refused for want of a leader is sent again, to the next coordinator; a creation under the same idempotency
-key. A change or deletion has none: what a coordinator that stands still has of it may take effect later, so its name is left alone then."""
+usage: writers.py CLIENTS OPS_S SEED URL...
+
+The program prints `writing` after the first successful request and runs until it reads a line from standard input. It
+then checks the acknowledged writes against every coordinator and prints the result as JSON.
+
+A write that gets no response or finds no leader is retried on the next coordinator. Creates reuse their idempotency
+key. Updates and deletes have no key, so a frozen coordinator may apply an earlier attempt later. The affected connector
+is then excluded from the checks."""
 import json
 import os
 import pathlib
@@ -22,23 +26,23 @@ GOOD = {"POST": (200, 201), "PUT": (200, 201), "DELETE": (200, 404), "GET": (200
 
 
 class Client:
-    """Owns its names, so that it knows what every one of them must hold."""
+    """One client. It is the only writer of its connectors, so it can predict their contents."""
 
     def __init__(self, number, period_s, seed, urls, is_over):
         self.number, self.period_s, self.is_over = number, period_s, is_over
         self.apis = [Api(url) for url in urls]
         self.random = random.Random(f"{seed}/{number}")
-        self.known = {}                  # name -> content as acknowledged; None: deleted
-        self.unknown = set()             # names whose last write has no certain outcome
+        self.known = {}  # name -> last acknowledged content, or None if deleted.
+        self.unknown = set()  # Connectors whose last write has an unknown outcome.
         self.operations = self.failed = self.wrong_reads = 0
         self.slowest_ms = 0.0
-        self.may_come_again = False      # an attempt of the last write has no certain outcome
-        self.is_at_work = threading.Event()                  # something was acknowledged
+        self.may_come_again = False  # True if an attempt of the last write may still take effect.
+        self.is_at_work = threading.Event()  # Set after the first successful request.
         self.problems = []
-        self.history = []                # (s, method, path, coordinator, status or error), the last ones
+        self.history = []  # Recent requests as (seconds, method, path, coordinator, status or error).
 
     def send(self, method, path, body=None):
-        """The answer, or None if no coordinator gave one in time."""
+        """Send a request with retries. Return the response, or None on timeout or an unexpected status."""
         headers = {"idempotency-key": f"drill-{os.urandom(8).hex()}"} if method == "POST" else {}
         self.may_come_again = False
         began, at = time.monotonic(), self.random.randrange(len(self.apis))
@@ -59,7 +63,7 @@ class Client:
                 self.may_come_again = True
             at = (at + 1) % len(self.apis)
             self.is_over.wait(0.02)
-        self.problems.append(f"{method} {path}: no answer for {PATIENCE_S} s")
+        self.problems.append(f"{method} {path}: no response within {PATIENCE_S} s")
         return None
 
     def _note(self, method, path, at, outcome):
@@ -85,7 +89,7 @@ class Client:
             self.problems.append(f"strong read of {name}: {answer.json['description']}, acknowledged {self.known[name]}; {answer.headers}; {[h for h in self.history if h[2].startswith(f'connectors/{name}') or h[2] == 'connectors'][-8:]}")
 
     def make_room(self):
-        """The cluster holds a limited number of connectors: those without a certain outcome are given up one by one."""
+        """Delete one connector in an unknown state, to stay below the cluster's connector limit."""
         name = self.unknown.pop()
         self.known.pop(name, None)
         self.send("DELETE", f"connectors/{name}")
@@ -116,7 +120,7 @@ class Client:
 
 
 def stored(api):
-    """name -> content, of all connectors."""
+    """Return name -> description for all connectors."""
     found = {}
     while True:
         page = api.get(f"connectors?limit=1000&offset={len(found)}").json
@@ -126,7 +130,7 @@ def stored(api):
 
 
 def check(clients, urls):
-    """Differences between what was acknowledged and what each coordinator holds, when they have caught up."""
+    """Let the coordinators catch up, then return the differences between their state and the acknowledged writes."""
     wanted = {n: c for client in clients for n, c in client.known.items() if n not in client.unknown}
 
     def differences():
@@ -136,7 +140,7 @@ def check(clients, urls):
             lost += [f"{url} {n}: {held.get(n)!r}, acknowledged {c!r}" for n, c in wanted.items() if held.get(n) != c]
         return lost
     try:
-        wait_until(lambda: not differences(), 5, "equal contents")
+        wait_until(lambda: not differences(), 5, "all coordinators to have the acknowledged writes")
     except AssertionError:
         pass
     return differences()

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""The e2e-compose suite: what docker/ promises its users, with its files as they are. Each comes up with one command, moves events, and goes with one.
+"""Tests the unmodified Compose files in docker/. Each must start, process events and shut down as documented.
 
-Started by run.sh, which names the compose command and the project."""
+run.sh starts this driver and passes the Compose command and project name in the environment."""
 import argparse
 import json
 import os
@@ -36,7 +36,7 @@ class Project:
             log.flush()
             done = subprocess.run(argv, env=self.environment, stdout=subprocess.PIPE, stderr=log, text=True, check=False)
             log.write(done.stdout)
-        assert done.returncode == 0, f"{' '.join(argv)} ended with {done.returncode}: {done.stdout[-500:]}"
+        assert done.returncode == 0, f"{' '.join(argv)} exited with status {done.returncode}: {done.stdout[-500:]}"
         return done.stdout
 
     def compose(self, files, *argv):
@@ -47,16 +47,16 @@ class Project:
         return f"{os.environ['COMPOSE']} {self.run(*os.environ['COMPOSE'].split(), 'version', '--short').strip()}"
 
     def up(self, files, services):
-        """Up as the files' own first lines say: Compose v2 returns when all are healthy; docker-compose 1.29 has to be waited for."""
+        """Start the services and wait until they are healthy. docker-compose 1.29 has no --wait, so it is polled."""
         is_v2 = os.environ["COMPOSE"] == "docker compose"
         self.compose(files, "up", "-d", "--no-build", *(["--wait"] if is_v2 else []))
         if is_v2:
-            assert self.healthy() == services, f"returned with {sorted(self.healthy())} healthy"
+            assert self.healthy() == services, f"after `up --wait`, the healthy services are {sorted(self.healthy())}"
         else:
-            wait_until(lambda: self.healthy() == services, 300, f"{sorted(services)} to be healthy, and nothing else", every=0.2)
+            wait_until(lambda: self.healthy() == services, 300, f"exactly {sorted(services)} to be healthy", every=0.2)
 
     def inspect(self):
-        """service -> what the engine says of its container."""
+        """Return service name -> `docker inspect` result for the running containers."""
         ids = self.run("docker", "ps", "-q", "--filter", f"label=com.docker.compose.project={self.name}").split()
         found = json.loads(self.run("docker", "inspect", *ids)) if ids else []
         return {c["Config"]["Labels"]["com.docker.compose.service"]: c for c in found}
@@ -69,13 +69,14 @@ class Project:
         return sum((self.run("docker", *what, *of_us).split() for what in (("ps", "-aq"), ("network", "ls", "-q"), ("volume", "ls", "-q"))), [])
 
     def clear(self):
-        """For a phase that starts other services: without phase 3 those of phase 0 are still there, or those of a phase that has failed."""
-        for file in ("docker-compose.single.yml", "docker-compose.yml") if self.left() else ():      # each knows volumes of its own
+        """Remove services that remain because an earlier phase failed or the shutdown phase was skipped."""
+        # Each file declares different volumes.
+        for file in ("docker-compose.single.yml", "docker-compose.yml") if self.left() else ():
             self.compose([file], *PROFILES, "down", "-v", "-t", "5", "--remove-orphans")
 
     def down(self, note, files, *profiles):
         self.compose(files, *profiles, "down", "-v", "-t", "5")
-        note.equal("containers, networks and volumes left by one command", len(self.left()), 0)
+        note.equal("containers, networks and volumes left after `down`", len(self.left()), 0)
 
     def api(self, number=1, key=None):
         return Api(f"http://127.0.0.1:{self.ports[f'COORDINATOR_{number}_PORT']}", key)
@@ -87,35 +88,38 @@ def get(url):
 
 
 def processes_of(project):
-    """Command lines of all who were started for this project, by anybody."""
+    """Return the command lines of all processes that have this project in their environment."""
     mark, found = f"PERUN_E2E_PROJECT={project}\0".encode(), []
     for folder in pathlib.Path("/proc").glob("[0-9]*"):
         try:
             if mark in (folder / "environ").read_bytes():
                 found.append((folder / "cmdline").read_text().replace("\0", " "))
-        except OSError:                                    # of another user, or gone meanwhile
+        except OSError:  # The process belongs to another user or has exited.
             continue
     return found
 
 
 def broken_connections(project):
-    """What workers said of connections to the broker that ended: on a machine that stands still for seconds they take it for silent."""
+    """Return the worker log lines about broker disconnects. A stalled test machine can cause such disconnects."""
     logs = [project.run("docker", "logs", c["Id"]) for s, c in project.inspect().items() if s.startswith("worker")]
     return [line for log in logs for line in log.splitlines() if "connected=false" in line]
 
 
 def said_by_load(project, output, note):
-    line = re.search(r"published (\d+)  expected (\d+)  received (\d+)  lost (\d+)  doubled (\d+)", output)
+    line = re.search(r"published (\d+)  expected (\d+)  received (\d+)  lost (\d+)  duplicated (\d+)", output)
     published, expected, received, lost, doubled = map(int, line.groups())
     broken = broken_connections(project) if doubled > 0 else []
-    note.say(f"doubled: {doubled}, connections that ended: {broken}")
-    note.equal("received of expected", received - doubled, expected)
-    assert doubled == 0 or broken, "an event came twice, and no connection had ended"          # then its outputs may come again (vpl.md, 6.5)
-    assert expected > 0 and lost == 0 and expected in (published // 2, (published + 1) // 2), line[0]      # every second one is hot
+    note.say(f"duplicates: {doubled}, broker disconnects: {broken}")
+    note.equal("distinct outputs received", received - doubled, expected)
+    # Outputs may be redelivered after a reconnect.
+    assert doubled == 0 or broken, "an event was duplicated although no broker connection was lost"
+    # Every second event passes the filter.
+    assert expected > 0 and lost == 0 and expected in (published // 2, (published + 1) // 2), line[0]
 
 
 def check_memory(project):
-    """Three events of a window before its only worker is killed, two after it is back."""
+    """Inject three events into a window of five, kill and restart the worker, and inject two more. Return the
+    output."""
     def inject(n):
         return project.api().post("pipeline-groups/five/inject", {"event_type": "E", "fields": {"n": n}})
     source = "stream Five = E.window(5).aggregate(sum: sum(n))\n"
@@ -124,13 +128,13 @@ def check_memory(project):
     container = project.inspect()["worker"]["Id"]
     project.run("docker", "kill", container)
     project.run("docker", "start", container)
-    wait_until(lambda: project.api().get("pipelines/five/p").json["status"] == "Running" and inject(4).status == 200, 60, "the pipeline to be back", every=0.2)
+    wait_until(lambda: project.api().get("pipelines/five/p").json["status"] == "Running" and inject(4).status == 200, 60, "the pipeline to run again", every=0.2)
     return inject(5).json["worker_response"]["output_events"]
 
 
 def type_page(project, note):
-    """What docker/README.md tells somebody to type who has a rule in mind, but for `up`."""
-    page = (DOCKER / "README.md").read_text().split("## A rule of your own")[1].split("\n## ")[0]
+    """Run the tutorial commands from docker/README.md, except `up`, and compare their output."""
+    page = (DOCKER / "README.md").read_text().split("## Deploy a rule")[1].split("\n## ")[0]
     (project.results / "rule.yaml").write_text(re.search(r"^```yaml\n(.*?)^```", page, re.M | re.S)[1])
     typed = re.findall(r"^\$ docker compose (.*)\n((?:(?!\$ |```).*\n)*)", page, re.M)
     files = f"-f {DOCKER / 'docker-compose.single.yml'}"
@@ -149,21 +153,21 @@ def check_hardened(project):
 def build(project):
     suite = Suite("e2e-compose", project.results)
 
-    @suite.phase(0, "the cluster: eight containers healthy with one command")
+    @suite.phase(0, "cluster: one command starts eight healthy containers")
     def _(note):
         began = time.monotonic()
         project.up(["docker-compose.yml"], CLUSTER)
-        note.figure("from up to eight healthy containers", (time.monotonic() - began) * 1000)
+        note.figure("time until all containers are healthy", (time.monotonic() - began) * 1000)
         check_hardened(project)
         for number in (1, 2, 3):
             wait_until(lambda n=number: project.api(n).get("/health").json["workers"]["healthy"] == 4, 20, f"four workers at coordinator {number}")
-        note.say("every coordinator sees four healthy workers; none is root, writes to its root or has a capability")
+        note.say("every coordinator reports four healthy workers; all containers are non-root, read-only and without capabilities")
 
-    @suite.phase(1, "profile load: numbered events and their count")
+    @suite.phase(1, "load profile: no event is lost")
     def _(note):
         said_by_load(project, project.compose(["docker-compose.yml"], "--profile", "load", "run", "-T", "--rm", "load"), note)
 
-    @suite.phase(2, "profile monitoring: every target up, every rule loaded", "slow")
+    @suite.phase(2, "monitoring profile: all targets are up and all rules load", "slow")
     def _(note):
         project.compose(["docker-compose.yml"], "--profile", "monitoring", "up", "-d", "--no-build", "prometheus")
         base = f"http://127.0.0.1:{project.ports['PROMETHEUS_PORT']}/api/v1"
@@ -172,11 +176,11 @@ def build(project):
         wait_until(lambda: [r["health"] for g in get(f"{base}/rules")["groups"] for r in g["rules"]] == ["ok"] * written, 60, f"{written} rules to be ok", every=0.2)
         note.say(f"7 targets up, {written} rules evaluated")
 
-    @suite.phase(3, "down with one command")
+    @suite.phase(3, "shutdown: one command removes everything")
     def _(note):
         project.down(note, ["docker-compose.yml"], *PROFILES)
 
-    @suite.phase(4, "one coordinator and one worker, whose windows outlive it")
+    @suite.phase(4, "single worker: window state survives a crash")
     def _(note):
         project.clear()
         files = ["docker-compose.single.yml"]
@@ -187,10 +191,10 @@ def build(project):
                                  f"perun-driver:{os.environ['PERUN_IMAGE_TAG']}", "docker/load.py",
                                  "--coordinators", "http://coordinator:9100", "--broker", "mosquitto",
                                  "--rate", "500", "--seconds", "3"), note)
-        note.equal("a window over a kill", [e["fields"]["sum"] for e in check_memory(project)], [15])
+        note.equal("window sum after the crash", [e["fields"]["sum"] for e in check_memory(project)], [15])
         project.down(note, files)
 
-    @suite.phase(5, "keys by file")
+    @suite.phase(5, "API keys from secret files")
     def _(note):
         project.clear()
         files = ["docker-compose.yml", "docker-compose.secrets.yml"]
@@ -201,24 +205,25 @@ def build(project):
             file.chmod(0o644)
         project.environment.update(API_KEYS_FILE=str(keys), WORKER_CONFIG_FILE=str(worker))
         project.up(files, CLUSTER)
-        note.equal("without a key", project.api().get("workers").status, 401)
-        wait_until(lambda: [w["status"] for w in project.api(key=KEYS["admin"]).get("workers").json["workers"]] == ["ready"] * 4, 20, "four workers with their key")
-        container = project.inspect()["worker-1"]["Id"]          # its command begins with a flag: the check has to find the role behind it
+        note.equal("status without a key", project.api().get("workers").status, 401)
+        wait_until(lambda: [w["status"] for w in project.api(key=KEYS["admin"]).get("workers").json["workers"]] == ["ready"] * 4, 20, "four workers to authenticate")
+        # This worker's command starts with a flag, so the health check must find the role in a later argument.
+        container = project.inspect()["worker-1"]["Id"]
         asked = project.run("docker", "exec", container, "sh", "-c", "sh -x /usr/local/bin/perun-healthcheck 2>&1")
-        assert "http://127.0.0.1:9000/readyz" in asked, f"the health check asks nothing: {asked}"
+        assert "http://127.0.0.1:9000/readyz" in asked, f"the health check did not request /readyz: {asked}"
         shown = json.dumps(project.inspect())
-        note.equal("keys that the engine shows", [role for role, key in KEYS.items() if key in shown], [])
+        note.equal("keys exposed by docker inspect", [role for role, key in KEYS.items() if key in shown], [])
         project.down(note, files)
 
-    @suite.phase(6, "an interrupted run leaves nothing", "slow")
+    @suite.phase(6, "an interrupted run cleans up", "slow")
     def _(note):
         other = Project(f"{project.name}-interrupted", project.results)
         environment = {**os.environ, "PERUN_E2E_PROJECT": other.name, "PERUN_E2E_RESULTS": str(project.results / "interrupted")}
         with subprocess.Popen([ROOT / "tests/e2e-compose/run.sh", "--no-build"], env=environment, stdout=subprocess.DEVNULL) as run:
-            wait_until(other.left, 60, "the first of it", every=0.1)
+            wait_until(other.left, 60, "the run to create its first Docker resource", every=0.1)
             run.terminate()
-            note.equal("its exit code", run.wait(180), 130)
-        note.equal("processes, containers, networks and volumes of it left", processes_of(other.name) + other.left(), [])
+            note.equal("exit status of the interrupted run", run.wait(180), 130)
+        note.equal("processes, containers, networks and volumes left", processes_of(other.name) + other.left(), [])
 
     return suite
 

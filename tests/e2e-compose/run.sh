@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# The compose files that users start, one after another: up, healthy, events through, down, nothing left.
-#   --phase N    phase 0 and phase N only (repeatable)          --no-build  take the images as they are
-#   --short      without the profile of monitoring and without the interrupted run
-# PERUN_COMPOSE=v1, v2 or other (tests/harness/engine.sh): with which Compose.
+# Tests that each Compose file in docker/ starts, processes events and shuts down cleanly.
+#   --phase N    run only phase 0 and phase N (repeatable)
+#   --no-build   use the existing images
+#   --short      skip the monitoring profile and the interruption test
+# Set PERUN_COMPOSE to v1, v2 or other to choose the Compose version (see tests/harness/engine.sh).
 set -euo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
 suite=e2e-compose results=${PERUN_E2E_RESULTS:-$root/results/e2e-compose${PERUN_COMPOSE:+-$PERUN_COMPOSE}}
@@ -13,7 +14,7 @@ while [ $# -gt 0 ]; do
         --phase) flags+=(--phase "$2"); shift ;;
         --short) flags+=(--short) ;;
         --no-build) is_built="" ;;
-        *) sed -n '2,5s/^# \{0,1\}//p' "$0"; exit 2 ;;
+        *) sed -n '2,6s/^# \{0,1\}//p' "$0"; exit 2 ;;
     esac
     shift
 done
@@ -21,7 +22,9 @@ mkdir -p "$results" && rm -rf "${results:?}"/*
 . "$root/tests/harness/engine.sh"
 find_engine
 driver=""
-finish() {                            # the command that the driver was in ends by itself: the engine goes on with what a killed one has asked for
+# Let the driver's current command finish before cleaning up. The Docker engine would complete the requests of a killed
+# client anyway, and could create resources after the cleanup.
+finish() {
     if [ -n "$driver" ]; then
         kill "$driver" 2>/dev/null || true
         for _ in $(seq 300); do kill -0 -- "-$driver" 2>/dev/null || break; sleep 0.1; done
@@ -35,7 +38,7 @@ trap 'exit 130' INT TERM
 if [ -n "$is_built" ]; then
     "$root/docker/build.sh" runtime broker driver monitoring || { echo "0 passed, 1 failed, 0 skipped"; exit 1; }
 fi
-sweep "$project"                      # what an interrupted run may have left
+sweep "$project"  # Remove anything left by an interrupted run.
 code=0
 PROJECT=$project RESULTS=$results COMPOSE=$compose setsid /usr/bin/python3 "$root/tests/e2e-compose/driver.py" "${flags[@]}" &
 driver=$!
@@ -43,7 +46,7 @@ wait "$driver" || code=$?
 driver=""
 read -r passed failed skipped 2>/dev/null <"$results/counts" || { passed=0 failed=1 skipped=0; }
 [ "$code" = 0 ] || [ "$failed" -gt 0 ] || failed=1
-sweep "$project"                      # a phase asked for alone leaves its cluster; that down leaves nothing is what phases prove
+sweep "$project"  # A run with --phase leaves its cluster up. The phases themselves verify that `down` cleans up.
 left=$(left_over "$project" | sort -u | grep -c . || true)
 echo "cleanup: $left containers, networks and volumes left"
 if [ "$left" = 0 ]; then passed=$((passed + 1)); else left_over "$project"; failed=$((failed + 1)); fi

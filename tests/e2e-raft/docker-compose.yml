@@ -1,5 +1,6 @@
-# The cluster of the e2e-raft suite: a Raft group of three, four workers at home with 1, 1, 2, 3. No ports are published.
-# coordinator-4, coordinator-5 and worker-5 are made but not started: phases do that. No restart policy: kills must stay kills.
+# Cluster for the e2e-raft suite, with three coordinators, four workers and a broker. No ports are published.
+# coordinator-4, coordinator-5 and worker-5 are created but only started by the phases that need them.
+# There is no restart policy, so killed containers stay down. tests/harness/e2e.sh reads the next line.
 # started: mosquitto coordinator-1 coordinator-2 coordinator-3 worker-1 worker-2 worker-3 worker-4
 x-hardened: &hardened
   image: perun:${PERUN_IMAGE_TAG:-local}
@@ -8,8 +9,9 @@ x-hardened: &hardened
   security_opt: [ "no-new-privileges:true" ]
   restart: "no"
   stop_grace_period: 10s
-  healthcheck: { disable: true }       # the driver asks; a process in each container every 5 s takes a third of a processor
-  environment: &patient { PERUN_PING_MISSES: "50" }       # a busy machine is silent for a second now and then
+  # The driver polls for readiness. Health checks in all containers would use a third of a CPU.
+  healthcheck: { disable: true }
+  environment: &patient { PERUN_PING_MISSES: "50" }  # Tolerate short stalls on a busy machine.
 x-coordinator: &coordinator
   <<: *hardened
   tmpfs: [ "/tmp" ]
@@ -22,7 +24,8 @@ x-joining: &joining
 x-worker: &worker
   <<: *hardened
   tmpfs: [ "/tmp", "/data" ]
-  depends_on: [ mosquitto, coordinator-1, coordinator-2, coordinator-3 ]      # started, no more: workers try again until these answer
+  # Start order is enough, because workers retry until these services respond.
+  depends_on: [ mosquitto, coordinator-1, coordinator-2, coordinator-3 ]
 
 services:
   mosquitto:

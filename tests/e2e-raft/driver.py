@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The e2e-raft suite: a Raft group of three coordinators and four workers, broken in every way an operator can see. Started by run.sh."""
+"""Tests failover, partitions, restarts and scaling with three coordinators and four workers. Started by run.sh."""
 import argparse
 import json
 import os
@@ -15,12 +15,12 @@ from tests.harness.phases import MARKS, Skip, Suite                             
 HOMES = {"worker-1": "coordinator-1", "worker-2": "coordinator-1", "worker-3": "coordinator-2", "worker-4": "coordinator-3"}
 TOPICS = ["plant/0", "plant/1", "plant/2", "plant/3"]
 PAIRS = {f"{t}/in": f"{t}/hot" for t in TOPICS}
-IN_FLIGHT = 20                          # what a killed worker may repeat, per pipeline: the unacknowledged window
+IN_FLIGHT = 20  # The in-flight limit, which bounds the duplicates per pipeline after a worker crash.
 WORKER_GATE_MS, LEADER_GATE_MS = 250, 1000
 
 
 class Run:
-    """What the phases share."""
+    """State shared by all phases."""
 
     def __init__(self, options):
         self.options = options
@@ -31,7 +31,7 @@ class Run:
         return min(full, 8) if self.options.short else full
 
     def deployed(self):
-        """Phase 1 does this; a phase asked for alone needs it too. Later phases never enter anything again."""
+        """Deploy the pipelines on the first call only, so that any phase can run alone. Return the cluster."""
         if not self.is_deployed:
             c = self.cluster.coordinators
             self.cluster.deploy(c["coordinator-1"].api, "plants-a", {"p0": "worker-1", "p1": "worker-2"}, TOPICS[:2])
@@ -41,17 +41,17 @@ class Run:
             self.is_deployed = True
         return self.cluster
 
-    def whole(self):
+    def restore(self):
         self.deployed().restore()
         return self.cluster
 
     def topics_of(self, worker):
-        """The output topics of the pipelines that run on this worker."""
+        """Return the output topics of the pipelines that run on this worker."""
         found = [n for n, (where, _, _) in self.cluster.placements().items() if where == worker.name]
         return [f"plant/{n.rsplit('p', 1)[1]}/hot" for n in found]
 
     def spread(self):
-        """One pipeline to each worker, moved by the API, so that every kill has something to hit."""
+        """Migrate one pipeline to each worker, so that every worker kill causes a failover."""
         wanted = {f"plants-{'ab'[n // 2]}/p{n}": f"worker-{n + 1}" for n in range(4)}
         for name, worker in wanted.items():
             self.cluster.move(name, worker)
@@ -63,30 +63,30 @@ def percentile(values, share):
 
 
 def add_member(cluster, node):
-    """Starts an empty coordinator, adds it and waits until it votes."""
+    """Start an empty coordinator, add it to the Raft cluster and wait until it is a voter."""
     node.start()
     answer = cluster.post(cluster.coordinators["coordinator-1"].api, "members", {"node_id": node.number, "address": f"http://{node.name}:9100"})
     if answer.status in (404, 405, 501):
-        raise Skip(f"POST /members answers {answer.status}: members cannot be changed yet")
+        raise Skip(f"POST /members returned {answer.status}: membership changes are not supported")
     assert answer.status == 202, answer
 
     def votes():
         return any(m["node_id"] == node.number and m["role"] == "voter" for m in cluster.coordinators["coordinator-1"].api.get("members").json["members"])
-    wait_until(votes, 20, f"{node.name} to vote")
+    wait_until(votes, 20, f"{node.name} to become a voter")
 
 
 def cut_from_peers(run, leader):
-    """Nothing passes between Raft ports; clients and workers reach the old leader as before. Returns what heals it."""
+    """Block only the leader's Raft traffic. Return a function that heals the partition."""
     wall = ContainerWall(os.environ["PROJECT"])
     wall.cut_peers(leader, [c for c in run.cluster.up() if c is not leader])
 
     def heal():
-        assert wall.heal() > 0, "the cut has dropped nothing"
+        assert wall.heal() > 0, "the partition dropped no packets"
     return heal
 
 
 def cut_from_everybody(run, leader):
-    """Out of the network. Returns what heals it."""
+    """Disconnect the leader from the network. Return a function that reconnects it."""
     place = leader.container.disconnect()
     leader.is_up = False
 
@@ -97,7 +97,7 @@ def cut_from_everybody(run, leader):
 
 
 def partition(run, note, traffic, what, cut):
-    """The leader is cut off and healed: another leads meanwhile, it gives up by itself, and in the end it follows and has caught up."""
+    """Partition the leader and heal the partition. The leader must step down, be replaced, and then catch up."""
     cluster, leader, others = run.cluster, run.cluster.wait_leader(), run.cluster.followers()
     term = cluster.raft(leader)["current_term"]
     with Writer(others) as writer:
@@ -107,18 +107,18 @@ def partition(run, note, traffic, what, cut):
         def stepped_down():
             said = leader.container.run("curl", "-s", "-m", "1", "http://127.0.0.1:9100/raft/metrics")
             return said and "Leader" not in json.loads(said)["state"]
-        wait_until(stepped_down, 10, "the cut-off leader to step down")
-        note.figure(f"{what}: until it has stepped down, at most", (time.monotonic() - moment) * 1000)
+        wait_until(stepped_down, 10, "the isolated leader to step down")
+        note.figure(f"partition {what}: time until the leader steps down (upper bound)", (time.monotonic() - moment) * 1000)
         successor = cluster.wait_leader(20, others)
         writer.wait_after(time.monotonic())
-        note.figure(f"{what}: between two acknowledged writes", writer.gap_ms(moment))
+        note.figure(f"partition {what}: gap between acknowledged writes", writer.gap_ms(moment))
         cluster.wait_ready(at=successor)
         traffic.run_for(3)
         heal()
         healed = time.monotonic()
         cluster.wait_leader(20)
         wait_until(lambda: cluster.raft(leader)["last_applied"]["index"] >= cluster.raft(successor)["last_applied"]["index"] - 50, 15, "the old leader to catch up")
-        note.figure(f"{what}: from healing to one leader and a caught-up follower", (time.monotonic() - healed) * 1000)
+        note.figure(f"partition {what}: time from healing until the old leader has caught up", (time.monotonic() - healed) * 1000)
         traffic.run_for(1)
     assert cluster.raft(cluster.wait_leader())["current_term"] > term
 
@@ -127,13 +127,14 @@ def build(run):
     suite = Suite("e2e-raft", run.options.results)
     cluster = run.cluster
 
-    @suite.phase(0, "formation: eight containers ready, one leader, homes taken")
+    @suite.phase(0, "formation: eight containers are ready, a leader is elected and workers are connected")
     def _(note):
         started = [cluster.broker] + [n.container for n in cluster.nodes() if n.is_up]
         assert len(started) == 8, [c.service for c in started]
         cluster.wait_answering()
         note.figure("from compose up to ready", (time.time() - int(os.environ["BEGAN_MS"]) / 1000) * 1000)
-        wait_until(lambda: all(cluster.raft(c)["state"] != "Learner" for c in cluster.up()), 30, "all to vote")      # they are taken in one after the other
+        # Coordinators are promoted to voters one at a time.
+        wait_until(lambda: all(cluster.raft(c)["state"] != "Learner" for c in cluster.up()), 30, "all coordinators to become voters")
         leader = cluster.wait_leader()
         states = sorted(cluster.raft(c)["state"] for c in cluster.up())
         note.equal("states", states, ["Follower", "Follower", "Leader"])
@@ -142,14 +143,14 @@ def build(run):
             cluster.wait_ready(at=c)
         cluster.wait_sockets({"coordinator-1": 2, "coordinator-2": 1, "coordinator-3": 1})
         for c in cluster.up():
-            note.equal(f"workers as {c.name} sees them", c.health()["workers"]["healthy"], 4)
+            note.equal(f"healthy workers reported by {c.name}", c.health()["workers"]["healthy"], 4)
         note.say(f"leader {leader.name}, term {cluster.raft(leader)['current_term']}")
         for node in cluster.nodes():
             settings = node.container.inspect()
             assert settings["HostConfig"]["ReadonlyRootfs"] and settings["HostConfig"]["CapDrop"] == ["ALL"] and settings["Config"]["User"] == "10001:10001"
-        note.say("read-only root, no capabilities, not root: all of them")
+        note.say("all nodes are non-root, read-only and without capabilities")
 
-    @suite.phase(1, "replication: posted to different coordinators, the same everywhere")
+    @suite.phase(1, "replication: writes to different coordinators are visible on all of them")
     def _(note):
         run.deployed()
 
@@ -188,9 +189,9 @@ def build(run):
             assert victim.name not in {w for w, _, _ in cluster.placements().values()}
             traffic.run_for(1.5)
         note.figure("worker failover", traffic.gap_ms(topics, moment))
-        note.exact("QoS 1 through the kill", traffic.result, IN_FLIGHT * max(1, len(topics)))
-        assert "WebSocket disconnected" in home.container.logs(tail=100), "coordinator-1 did not log it"
-        note.say("coordinator-1 logged: WebSocket disconnected; its sockets 2 -> 1")
+        note.exact("QoS 1 during the failover", traffic.result, IN_FLIGHT * max(1, len(topics)))
+        assert "WebSocket disconnected" in home.container.logs(tail=100), "coordinator-1 did not log the disconnect"
+        note.say("coordinator-1 logged the disconnect, and its WebSocket connections dropped from 2 to 1")
         note.exact("QoS 0 after the failover", exact_events(PAIRS, 500, 0))
 
     @suite.phase(4, "migration across coordinators: coordinator-1 loses all its workers", "destructive")
@@ -202,15 +203,16 @@ def build(run):
             victim.kill()
         for victim in victims:
             cluster.wait_status(victim, "unhealthy")
-        note.figure("from the first kill to unhealthy, nothing waiting", (time.monotonic() - moment) * 1000)
+        note.figure("time from the first kill until the workers are unhealthy", (time.monotonic() - moment) * 1000)
         cluster.wait_sockets({"coordinator-1": 0})
-        cluster.wait_running()           # "unhealthy" does not wait for them longer than 5 s
+        # A worker is marked unhealthy after at most 5 s, even if its pipelines are not yet running elsewhere.
+        cluster.wait_running()
         owners = {w for w, status, _ in cluster.placements().values() if status == "Running"}
         assert owners and owners <= {"worker-3", "worker-4"}, owners
-        note.equal("pipelines running on workers of the others", len([1 for w, s, _ in cluster.placements().values() if w in owners and s == "Running"]), 4)
+        note.equal("pipelines running on the other coordinators' workers", len([1 for w, s, _ in cluster.placements().values() if w in owners and s == "Running"]), 4)
         note.exact("QoS 0 to all four inputs", exact_events(PAIRS, 500, 0))
 
-    @suite.phase(5, "leader failover: the next write under a new leader", "destructive")
+    @suite.phase(5, "leader failover: a new leader accepts writes", "destructive")
     def _(note):
         run.deployed()
         leader = cluster.wait_leader()
@@ -220,13 +222,13 @@ def build(run):
             leader.kill()
             writer.wait_after(moment + 0.5)
             successor = cluster.wait_leader()
-        note.figure("leader failover, between two acknowledged writes", writer.gap_ms(moment))
+        note.figure("leader failover, gap between acknowledged writes", writer.gap_ms(moment))
         note.say(f"{leader.name} -> {successor.name}, term {cluster.raft(successor)['current_term']}")
         cluster.wait_ready()
-        note.equal("nothing moved", cluster.placements() == before, True)
+        note.equal("placements unchanged", cluster.placements() == before, True)
         note.exact("QoS 0 without the old leader", exact_events(PAIRS, 500, 0))
 
-    @suite.phase(6, "recovery: everything back, nothing entered again", "destructive")
+    @suite.phase(6, "recovery: all nodes return without redeployment", "destructive")
     def _(note):
         run.deployed()
         if all(n.is_up for n in cluster.nodes() if n.name in HOMES or n.name in HOMES.values()):
@@ -234,14 +236,14 @@ def build(run):
             cluster.wait_leader().kill()
         moment = time.monotonic()
         cluster.restore()
-        note.figure("from start to a whole cluster", (time.monotonic() - moment) * 1000)
+        note.figure("time from restart until the cluster is healthy", (time.monotonic() - moment) * 1000)
         cluster.wait_sockets({"coordinator-1": 2, "coordinator-2": 1, "coordinator-3": 1})
         for qos in (0, 1):
             note.exact(f"QoS {qos}", exact_events(PAIRS, 500, qos))
 
-    @suite.phase(7, "traffic during a leader kill: exactly 100 %", "destructive")
+    @suite.phase(7, "traffic during a leader kill: no losses or duplicates", "destructive")
     def _(note):
-        run.whole()
+        run.restore()
         seconds = run.seconds(25)
         with Traffic(PAIRS, 100) as traffic:
             traffic.run_for(seconds * 0.3)
@@ -253,32 +255,32 @@ def build(run):
         note.exact(f"QoS 1 at 100/s for {seconds} s", traffic.result)
         cluster.restore()
 
-    @suite.phase(8, "partition of the leader from its peers, then from everybody, and healing", "slow", "destructive")
+    @suite.phase(8, "partition: the leader is isolated from its peers, then from the network", "slow", "destructive")
     def _(note):
-        for what, cut in (("from its peers", cut_from_peers), ("from everybody", cut_from_everybody)):
-            run.whole()
+        for what, cut in (("from its peers", cut_from_peers), ("from the network", cut_from_everybody)):
+            run.restore()
             before = cluster.placements()
             with Traffic(PAIRS, 100) as traffic:
                 partition(run, note, traffic, what, cut)
             cluster.wait_ready()
-            note.exact(f"QoS 1 through the partition {what}", traffic.result)
-            note.equal("nothing moved", {n: p[0] for n, p in cluster.placements().items()}, {n: p[0] for n, p in before.items()})
+            note.exact(f"QoS 1 during the partition {what}", traffic.result)
+            note.equal("placements unchanged", {n: p[0] for n, p in cluster.placements().items()}, {n: p[0] for n, p in before.items()})
 
     @suite.phase(9, "rolling restart of every container under traffic", "slow")
     def _(note):
-        run.whole()
+        run.restore()
         run.spread()
         with Traffic(PAIRS, 100, is_lasting=True) as traffic:
             for node in [cluster.workers[n] for n in HOMES] + cluster.followers() + [cluster.wait_leader()]:
                 code = node.stop()
-                assert code == 0, f"{node.name} ended with {code}"
+                assert code == 0, f"{node.name} exited with status {code}"
                 node.start()
                 cluster.wait_leader(20)
                 cluster.wait_ready()
                 cluster.wait_running()
             traffic.run_for(0.5)
-        note.exact("QoS 1 through seven orderly restarts", traffic.result, IN_FLIGHT * len(HOMES))
-        note.say("each of them ended with exit code 0")
+        note.exact("QoS 1 during seven graceful restarts", traffic.result, IN_FLIGHT * len(HOMES))
+        note.say("every node exited with status 0")
         with Traffic(PAIRS, 100, is_lasting=True) as traffic:
             traffic.run_for(1)
             cluster.broker.stop()
@@ -286,11 +288,11 @@ def build(run):
             cluster.wait_answering()
             cluster.wait_running()
             traffic.run_for(1)
-        note.exact("QoS 1 through an orderly restart of the broker", traffic.result, traffic.result["published"])
+        note.exact("QoS 1 during a graceful broker restart", traffic.result, traffic.result["published"])
 
     @suite.phase(10, "scale 4 -> 2 -> 5 workers under traffic", "slow")
     def _(note):
-        run.whole()
+        run.restore()
         run.spread()
         with Traffic(PAIRS, 200) as traffic:
             traffic.run_for(0.5)
@@ -305,19 +307,19 @@ def build(run):
             cluster.wait_ready()
             answer = cluster.any().api.post("rebalance")
             assert answer.status == 200, answer
-            wait_until(lambda: cluster.any().api.get("migrations?active=true").json["total"] == 0, 15, "all moves to end")
+            wait_until(lambda: cluster.any().api.get("migrations?active=true").json["total"] == 0, 15, "all migrations to finish")
             cluster.wait_running()
             traffic.run_for(1)
-        note.exact("QoS 1 through it, planned moves repeat nothing", traffic.result)
+        note.exact("QoS 1 during scaling", traffic.result)
         note.equal("workers ready", len([s for s in cluster.worker_states().values() if s == "ready"]), 5)
-        note.equal("the most pipelines on one worker", max(list(w for w, _, _ in cluster.placements().values()).count(n) for n in cluster.workers), 1)
+        note.equal("maximum pipelines per worker", max(list(w for w, _, _ in cluster.placements().values()).count(n) for n in cluster.workers), 1)
         spare = cluster.workers["worker-5"]
         spare.stop()
         cluster.wait_status(spare, "unhealthy")
 
     @suite.phase(11, "the whole control plane down for 20 s", "slow", "destructive")
     def _(note):
-        run.whole()
+        run.restore()
         before = cluster.placements()
         nodes = list(cluster.up())
         with Traffic(PAIRS, 100) as traffic:
@@ -329,15 +331,15 @@ def build(run):
             for node in nodes:
                 node.start()
             cluster.wait_leader(30)
-            note.figure("from start to a leader", (time.monotonic() - moment) * 1000)
+            note.figure("time from restart until a leader is elected", (time.monotonic() - moment) * 1000)
             cluster.wait_ready()
             traffic.run_for(1)
-        note.exact("QoS 1 with nobody in control", traffic.result)
-        note.equal("placements and epochs as before: nothing was restarted", cluster.placements() == before, True)
+        note.exact("QoS 1 without coordinators", traffic.result)
+        note.equal("placements and epochs unchanged", cluster.placements() == before, True)
 
     @suite.phase(12, "membership 3 -> 5 -> 3 under traffic", "slow")
     def _(note):
-        run.whole()
+        run.restore()
         added = [cluster.coordinators["coordinator-4"], cluster.coordinators["coordinator-5"]]
         try:
             with Traffic(PAIRS, 100) as traffic:
@@ -352,11 +354,11 @@ def build(run):
         finally:
             for node in added:
                 node.stop()
-        note.exact("QoS 1 through it", traffic.result)
+        note.exact("QoS 1 during the membership changes", traffic.result)
 
-    @suite.phase(13, "figures: worker and leader kills, one after another", "slow", "destructive")
+    @suite.phase(13, "failover times: repeated worker and leader kills", "slow", "destructive")
     def _(note):
-        run.whole()
+        run.restore()
         run.spread()
         worker_ms, leader_ms = [], []
         doubled = 0
@@ -369,7 +371,7 @@ def build(run):
                 traffic.run_for(0.3)
                 moment = time.monotonic()
                 victim.kill()
-                wait_until(lambda: all(traffic.sink.first_after(t, moment + 0.3) for t in topics), 10, "outputs from elsewhere")
+                wait_until(lambda: all(traffic.sink.first_after(t, moment + 0.3) for t in topics), 10, "output to resume")
                 cluster.wait_status(victim, "unhealthy")
             worker_ms.append(traffic.gap_ms(topics, moment))
             assert traffic.result["lost"] == [], f"kill {n + 1}: lost {traffic.result['lost'][:10]}"
@@ -378,7 +380,7 @@ def build(run):
             cluster.wait_ready()
         note.figure(f"worker failover p50 of {len(worker_ms)}", percentile(worker_ms, 0.5))
         note.figure(f"worker failover p99 of {len(worker_ms)}", percentile(worker_ms, 0.99))
-        note.say(f"QoS 1 events lost 0, repeated {doubled}; each: {' '.join(f'{v:.0f}' for v in worker_ms)}")
+        note.say(f"QoS 1 events lost 0, duplicates {doubled}; failover times in ms: {' '.join(f'{v:.0f}' for v in worker_ms)}")
         for n in range(run.options.kills):
             leader = cluster.wait_leader()
             with Writer(cluster.followers()) as writer:
@@ -390,9 +392,9 @@ def build(run):
             cluster.wait_leader(20)
         note.figure(f"leader failover p50 of {len(leader_ms)}", percentile(leader_ms, 0.5))
         note.figure(f"leader failover p99 of {len(leader_ms)}", percentile(leader_ms, 0.99))
-        note.say(f"each: {' '.join(f'{v:.0f}' for v in leader_ms)}")
+        note.say(f"failover times in ms: {' '.join(f'{v:.0f}' for v in leader_ms)}")
         if percentile(worker_ms, 0.99) > WORKER_GATE_MS or percentile(leader_ms, 0.99) > LEADER_GATE_MS:
-            note.say(f"above the gates of a quiet machine: {WORKER_GATE_MS} ms and {LEADER_GATE_MS} ms; load here {os.getloadavg()[0]:.1f}")
+            note.say(f"p99 exceeds the targets for an idle machine (worker {WORKER_GATE_MS} ms, leader {LEADER_GATE_MS} ms); load average is {os.getloadavg()[0]:.1f}")
 
     return suite
 

@@ -1,5 +1,6 @@
-# The cluster of the e2e-scaling suite: two independent coordinators, each a Raft group of one, and three workers at home with 1, 1, 2.
-# The same file makes a Raft group of three of them: run.sh sets the flags by TOPOLOGY. No restart policy: kills must stay kills.
+# Cluster for the e2e-scaling suite, with two independent coordinators, three workers and a broker.
+# With TOPOLOGY=raft3, run.sh sets flags that form one Raft cluster of three coordinators instead.
+# There is no restart policy, so killed containers stay down. tests/harness/e2e.sh reads the next line.
 # started: mosquitto coordinator-1 coordinator-2 worker-1 worker-2 worker-3
 x-hardened: &hardened
   image: perun:${PERUN_IMAGE_TAG:-local}
@@ -8,8 +9,9 @@ x-hardened: &hardened
   security_opt: [ "no-new-privileges:true" ]
   restart: "no"
   stop_grace_period: 10s
-  healthcheck: { disable: true }       # the driver asks; a process in each container every 5 s takes a third of a processor
-  environment: { PERUN_PING_MISSES: "50" }       # a busy machine is silent for a second now and then
+  # The driver polls for readiness. Health checks in all containers would use a third of a CPU.
+  healthcheck: { disable: true }
+  environment: { PERUN_PING_MISSES: "50" }  # Tolerate short stalls on a busy machine.
 x-coordinator: &coordinator
   <<: *hardened
   tmpfs: [ "/tmp" ]

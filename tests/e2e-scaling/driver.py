@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""The e2e-scaling suite: two coordinators that know nothing of each other, or (TOPOLOGY=raft3) a Raft group of three. Started by run.sh.
+"""Tests two independent coordinators, or a Raft cluster of three with TOPOLOGY=raft3. Started by run.sh.
 
-`plants-a` lives on worker-1 and worker-2, at home with coordinator-1; `plants-b` on worker-3, at home with coordinator-2."""
+`plants-a` runs on worker-1 and worker-2, which connect to coordinator-1. `plants-b` runs on worker-3, which connects to
+coordinator-2."""
 import argparse
 import os
 import pathlib
@@ -16,11 +17,11 @@ HOMES = {"worker-1": "coordinator-1", "worker-2": "coordinator-1", "worker-3": "
 TOPICS_A, TOPICS_B = ["a/0", "a/1"], ["b/0", "b/1"]
 PAIRS_A = {f"{t}/in": f"{t}/hot" for t in TOPICS_A}
 PAIRS_B = {f"{t}/in": f"{t}/hot" for t in TOPICS_B}
-IN_FLIGHT = 20                          # what a killed worker may repeat, per pipeline: the unacknowledged window
+IN_FLIGHT = 20  # The in-flight limit, which bounds the duplicates per pipeline after a worker crash.
 
 
 class Run:
-    """What the phases share; differences between the topologies are here and nowhere else."""
+    """State shared by all phases, and helpers that work with both topologies."""
 
     def __init__(self, options):
         self.options = options
@@ -32,7 +33,7 @@ class Run:
         self.size = 2 if not self.is_raft else 3
 
     def groups(self):
-        """Those who share a state: each coordinator for itself, or all of them together."""
+        """Return the running coordinators, grouped by Raft cluster."""
         return [self.cluster.up()] if self.is_raft else [[c] for c in self.cluster.up()]
 
     def deploy(self):
@@ -43,7 +44,7 @@ class Run:
         self.is_deployed = True
 
     def wait_ready(self, timeout=30):
-        """Every living worker is ready where it belongs, and every pipeline runs."""
+        """Wait until every live worker is ready on its coordinator and every pipeline is running."""
         for worker, home in HOMES.items():
             if self.cluster.workers[worker].is_up:
                 at = self.cluster.coordinators[home]
@@ -58,12 +59,14 @@ class Run:
         for node in self.cluster.nodes():
             if not node.is_up and (node.name in HOMES or node.number <= self.size):
                 node.start()
-        self.cluster.wait_answering()                      # what is said of a worker may be of the process before
+        # Check the processes directly first, because a coordinator may still show a worker's status from before the
+        # restart.
+        self.cluster.wait_answering()
         self.wait_ready()
         self.cluster.wait_sockets({"coordinator-1": 2, "coordinator-2": 1})
 
-    def stand(self, node=None):
-        """What coordinator-2 shows, to be compared before and after something that must not touch it."""
+    def observed_state(self, node=None):
+        """Return the state of coordinator-2, for checking that a fault elsewhere did not affect it."""
         node = node or self.c2
         raft = self.cluster.raft(node)
         placements = {n: p for n, p in self.cluster.placements(node).items() if n.startswith("plants-b/")}
@@ -75,7 +78,7 @@ def build(run):
     cluster, c1, c2 = run.cluster, run.c1, run.c2
     suite = Suite("e2e-scaling" + ("-raft3" if run.is_raft else ""), run.options.results)
 
-    @suite.phase(0, "setup and warm-up: all ready, groups deployed, first events through")
+    @suite.phase(0, "setup: nodes are ready, groups are deployed and events flow")
     def _(note):
         started = [cluster.broker] + [n.container for n in cluster.nodes() if n.is_up]
         note.equal("containers", len(started), 7 if run.is_raft else 6)
@@ -87,9 +90,9 @@ def build(run):
         note.exact("warm-up through coordinator-2's worker", exact_events(PAIRS_B, 20, 1))
         names = {c.name: sorted(cluster.worker_states(c)) for c in cluster.up()}
         if run.is_raft:
-            note.equal("workers known at coordinator-2", names["coordinator-2"], ["worker-1", "worker-2", "worker-3"])
+            note.equal("workers registered on coordinator-2", names["coordinator-2"], ["worker-1", "worker-2", "worker-3"])
         else:
-            note.equal("workers known", names, {"coordinator-1": ["worker-1", "worker-2"], "coordinator-2": ["worker-3"]})
+            note.equal("registered workers", names, {"coordinator-1": ["worker-1", "worker-2"], "coordinator-2": ["worker-3"]})
 
     @suite.phase(1, "baseline: 500 events, 250 match")
     def _(note):
@@ -110,7 +113,7 @@ def build(run):
     def _(note):
         victim = cluster.workers["worker-1"]
         topics = [f"a/{n.rsplit('p', 1)[1]}/hot" for n, (w, _, _) in cluster.placements(c1).items() if w == victim.name and n.startswith("plants-a/")]
-        assert topics, "worker-1 runs nothing"
+        assert topics, "worker-1 runs no pipeline"
         with Traffic(PAIRS_A, 400) as traffic:
             traffic.run_for(0.7)
             moment = time.monotonic()
@@ -119,65 +122,65 @@ def build(run):
             cluster.wait_sockets({"coordinator-1": 1})
             traffic.run_for(1)
         note.figure("worker failover", traffic.gap_ms(topics, moment))
-        note.exact("QoS 1 through the kill", traffic.result, IN_FLIGHT * len(topics))
-        note.say("sockets of coordinator-1: 2 -> 1")
-        assert "WebSocket disconnected" in c1.container.logs(tail=100), "coordinator-1 did not log it"
+        note.exact("QoS 1 during the failover", traffic.result, IN_FLIGHT * len(topics))
+        note.say("WebSocket connections of coordinator-1 dropped from 2 to 1")
+        assert "WebSocket disconnected" in c1.container.logs(tail=100), "coordinator-1 did not log the disconnect"
         note.say("coordinator-1 logged: WebSocket disconnected")
         moved = [m for m in c1.api.get("migrations?limit=1000").json["migrations"] if m["reason"] == "failover" and m["status"] == "completed"]
-        note.equal("completed migrations of reason failover, at least one", len(moved) >= 1, True)
+        note.equal("at least one failover migration completed", len(moved) >= 1, True)
         assert victim.name not in {w for w, _, _ in cluster.placements(c1).values()}
         note.exact("QoS 0 after the failover", exact_events(PAIRS_A, 500, 0))
 
-    @suite.phase(4, "cascading failure: worker-2 too; coordinator-2 is not touched", "destructive")
+    @suite.phase(4, "cascading failure: worker-2 is also killed and coordinator-2 is unaffected", "destructive")
     def _(note):
-        before = run.stand()
+        before = run.observed_state()
         for name in ("worker-1", "worker-2"):
             if cluster.workers[name].is_up:
                 cluster.workers[name].kill()
                 cluster.wait_status(cluster.workers[name], "unhealthy", c1)
         cluster.wait_sockets({"coordinator-1": 0})
-        note.equal("coordinator-2 as before", run.stand() == before, True)
+        note.equal("coordinator-2 unchanged", run.observed_state() == before, True)
         note.exact("QoS 0 through coordinator-2's worker", exact_events(PAIRS_B, 500, 0))
         if run.is_raft:
             cluster.wait_running(c1)
             note.equal("all pipelines on worker-3", {w for w, _, _ in cluster.placements(c1).values()}, {"worker-3"})
-            note.exact("QoS 0 through the moved ones", exact_events(PAIRS_A, 500, 0))
+            note.exact("QoS 0 through the migrated pipelines", exact_events(PAIRS_A, 500, 0))
         else:
             note.equal("plants-a without a worker", {w for w, _, _ in cluster.placements(c1).values()}, {""})
 
-    @suite.phase(5, "coordinator failover: coordinator-1 killed; its workers go on", "destructive")
+    @suite.phase(5, "coordinator failover: coordinator-1 is killed and its workers keep running", "destructive")
     def _(note):
         for name in ("worker-1", "worker-2"):
             if not cluster.workers[name].is_up:
                 cluster.workers[name].start()
         run.wait_ready()
         cluster.wait_sockets({"coordinator-1": 2})
-        if run.is_raft:                                    # so that the workers of coordinator-1 have something to go on with
+        if run.is_raft:  # Move the pipelines back, so that the workers of coordinator-1 are not idle.
             cluster.move("plants-a/p0", "worker-1")
             cluster.move("plants-a/p1", "worker-2")
-        before = run.stand()
+        before = run.observed_state()
         c1.kill()
-        note.equal("coordinator-2 as before", run.stand() == before, True)
+        note.equal("coordinator-2 unchanged", run.observed_state() == before, True)
         note.exact("QoS 0 through coordinator-2's worker", exact_events(PAIRS_B, 200, 0))
         note.exact("QoS 0 through the workers of the dead coordinator", exact_events(PAIRS_A, 200, 0))
         note.exact("QoS 1 through the workers of the dead coordinator", exact_events(PAIRS_A, 200, 1))
         if not run.is_raft:
-            note.equal("worker-1 and worker-2 live without a coordinator", [cluster.workers[n].api.get("/livez").status for n in ("worker-1", "worker-2")], [200, 200])
+            note.equal("/livez of worker-1 and worker-2 without a coordinator", [cluster.workers[n].api.get("/livez").status for n in ("worker-1", "worker-2")], [200, 200])
 
-    @suite.phase(6, "recovery: everything restarted, nothing deployed again", "destructive")
+    @suite.phase(6, "recovery: all nodes restart without redeployment", "destructive")
     def _(note):
         c1.is_up = c1.container.is_running()
         for node in [n for n in cluster.nodes() if n.is_up]:
             node.kill()
         moment = time.monotonic()
         run.restore()
-        note.figure("from start to everything ready", (time.monotonic() - moment) * 1000)
+        note.figure("time from restart until all nodes are ready", (time.monotonic() - moment) * 1000)
         for qos in (0, 1):
             note.exact(f"QoS {qos} through plants-a", exact_events(PAIRS_A, 500, qos))
             note.exact(f"QoS {qos} through plants-b", exact_events(PAIRS_B, 500, qos))
         note.equal("sockets", {n: s for n, s in cluster.sockets().items() if n != "coordinator-3"}, {"coordinator-1": 2, "coordinator-2": 1})
 
-    @suite.phase(7, "traffic during a coordinator kill: exactly 100 %", "destructive")
+    @suite.phase(7, "traffic during a coordinator kill: no losses or duplicates", "destructive")
     def _(note):
         run.restore()
         seconds = 8 if run.options.short else 25
@@ -189,9 +192,9 @@ def build(run):
             traffic.run_for(seconds * 0.3)
         note.exact(f"QoS 1 at 100/s for {seconds} s", traffic.result)
         run.restore()
-        note.say("and all is back in place")
+        note.say("the cluster has recovered")
 
-    @suite.phase(8, "the same at QoS 0: the data path does not know coordinators", "destructive")
+    @suite.phase(8, "QoS 0 traffic during a coordinator kill: the data path is unaffected", "destructive")
     def _(note):
         run.restore()
         with Traffic({**PAIRS_A, **PAIRS_B}, 100, qos=0) as traffic:

@@ -1,5 +1,7 @@
-/* A state that somebody else wrote, as in a backup: it is refused, or written and read again as the same bytes, also in a new cluster. The last line,
- * which vouches for all before it, is made here: else nothing would get behind it. */
+/* Fuzzes the restore of an untrusted control state snapshot, such as a backup. An accepted snapshot must survive a
+ * round trip unchanged, also after it is moved to a new cluster.
+ *
+ * The target appends a valid checksum line. Otherwise the checksum would reject almost every input. */
 #include <inttypes.h>
 #include <stdio.h>
 

@@ -1,6 +1,8 @@
-/* The compiled form of an expression against a plain walk over its tree: made from the input are an expression and an event; a program emits the
- * expression's value, its kind, the same through a function, the same of a built event, and asks it as a condition in both forms. The outputs must
- * be what the oracle says, byte for byte, the first time (read by the strict walk) and the second (read by the remembered shape). */
+/* Compares compiled expressions with the reference interpreter in oracle.h.
+ *
+ * The fuzzer input is turned into an expression and an event. The test program evaluates the expression directly, in a
+ * function, on a constructed event and as a filter condition. Its outputs must match the oracle byte for byte. Each
+ * event runs twice to cover both the strict JSON scanner and the fast path for known shapes. */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -20,7 +22,7 @@ static void on_output(void *self, const struct pipeline_output *output)
     text_append_char(out, '\n');
 }
 
-/* ---- what must come out ---- */
+/* ---- Expected outputs ---- */
 static void append_head(struct text_builder *out, const char *type)
 {
     text_append_format(out, "{\"event_type\":\"%s\",\"timestamp\":\"2026-03-01T10:00:03.123Z\"", type);
@@ -33,7 +35,7 @@ static void append_field(struct text_builder *out, struct text name, struct orac
     oracle_write(out, v);
 }
 
-/* What is left of the event behind `.select(a, b, c, d, e)`. */
+/* Applies `.select(a, b, c, d, e)` to the oracle's event. */
 static void select_fields(struct oracle *o)
 {
     struct oracle_value fields = oracle_map(o, 5);
@@ -44,7 +46,7 @@ static void select_fields(struct oracle *o)
     o->event = fields;
 }
 
-/* `.emit()`: all fields, of which `timestamp` is the one that every built event has. */
+/* Appends the expected output of `.emit()`, which has all input fields and always includes a `timestamp`. */
 static void append_all(struct text_builder *out, const struct oracle_value *event)
 {
     struct oracle_value timestamp = oracle_index(*event, oracle_string(TEXT("timestamp")));
@@ -83,7 +85,7 @@ static void append_expected(struct text_builder *out, struct oracle *o, const st
     text_append_cstr(out, "}\n");
 }
 
-/* ---- the program ---- */
+/* ---- Test program ---- */
 static void append_program(struct text_builder *out, const struct oracle_node *node, bool has_conditions)
 {
     struct text_builder full = { 0 }, sparse = { 0 };
@@ -100,7 +102,7 @@ static void append_program(struct text_builder *out, const struct oracle_node *n
     text_builder_free(&sparse);
 }
 
-/* The front end may refuse only what can be seen to be nonsense. */
+/* Aborts unless every compile error is a type error (E060 or E061). */
 static void check_refusal(const struct diag_list *why, struct text source)
 {
     for (uint32_t i = 0; i < why->count; i++) {
@@ -131,7 +133,7 @@ static void run(const struct program *program, struct text source, struct text e
     for (int turn = 0; turn < 2; turn++) {
         run_event(pipeline, event, &outputs);
         if (text_equal(text_builder_view(&outputs), expected) && pipeline_counters(pipeline)->errors_eval == 0) continue;
-        fprintf(stderr, "%.*s%.*s\nturn %d, the engine says\n%sand should say\n%.*s", TEXT_ARGS(source), TEXT_ARGS(event), turn, text_builder_cstr(&outputs),
+        fprintf(stderr, "%.*s%.*s\npass %d, actual output:\n%sexpected output:\n%.*s", TEXT_ARGS(source), TEXT_ARGS(event), turn, text_builder_cstr(&outputs),
                 TEXT_ARGS(expected));
         abort();
     }

@@ -1,5 +1,8 @@
-/* What a pipeline remembers, changed by somebody else: it is refused, or the pipeline goes on with it, through more events and its timers, and what
- * comes out is JSON. The input says what is changed; the state is made here, of a program that has every operator which remembers. */
+/* Fuzzes the restore of corrupted pipeline state. The engine must either reject the state or keep producing valid JSON
+ * for further events and timers.
+ *
+ * The target builds a valid snapshot from programs that together use every stateful operator. The fuzzer input selects
+ * the program and the bytes to overwrite. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -8,7 +11,7 @@
 #include "worker/engine/pipeline.h"
 
 #define BEGIN_MS UINT64_C(1772359203123)
-#define OUTPUTS_MAX 200000u   /* all that the honest state and what follows can give is far less */
+#define OUTPUTS_MAX 200000u /* Detects runaway output. Valid state produces far fewer outputs. */
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -60,14 +63,15 @@ static void on_output(void *self, const struct pipeline_output *output)
     INVARIANT(is_json && ++*count < OUTPUTS_MAX);
 }
 
-/* Events of both kinds, half a second apart. */
+/* Sends events of types A and B at 500 ms intervals. */
 static void run(struct pipeline *p, uint32_t from, uint32_t to)
 {
     struct pipeline_result result;
     char event[160];
     for (uint32_t i = from; i < to; i++) {
         uint64_t now_ms = BEGIN_MS + 500 * (uint64_t)i;
-        const char *rest = i % 5 == 0 ? "e200" : i % 2 == 0 ? ".5" : "";       /* of a number: sums need their wide form, too */
+        /* The huge exponent forces sums into their wide representation. */
+        const char *rest = i % 5 == 0 ? "e200" : i % 2 == 0 ? ".5" : "";
         int length = snprintf(event, sizeof event, "{\"event_type\":\"%s\",\"k\":%u,\"v\":%u%s,\"t\":\"a text %u\",\"ts\":%" PRIu64 "}",
                               i % 3 == 2 ? "B" : "A", i % 4 / 2, i * 7 % 11, rest, i % 3, now_ms - i % 3 * 700);
         pipeline_input(p, PIPELINE_INJECTED, TEXT("in"), bytes_of(event, (size_t)length), now_ms, &result);
@@ -86,7 +90,7 @@ static struct pipeline *create(const struct program *program, uint32_t *outputs)
     return p;
 }
 
-static const struct program *program_at(size_t at)          /* kept for all inputs */
+static const struct program *program_at(size_t at) /* Each program is compiled once and cached. */
 {
     static struct program *compiled[ARRAY_COUNT(programs)];
     struct vpl_options vpl = { .mode = VPL_SIMULATE };
@@ -98,7 +102,7 @@ static const struct program *program_at(size_t at)          /* kept for all inpu
     return compiled[at];
 }
 
-/* Four bytes of the input: where, how wide, and which number. */
+/* Overwrites part of the state. The four bytes in `data` select the offset, width and value. */
 static void change(struct bytes_buffer *state, const uint8_t *data)
 {
     static const int64_t numbers[] = { 0, 1, -1, 2, 255, UINT16_MAX, INT32_MAX, UINT32_MAX, INT64_MAX, INT64_MAX - 1, INT64_MIN, BEGIN_MS, BEGIN_MS + 9000,
@@ -122,7 +126,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     for (size_t i = 2; i + 4 <= size; i += 4) change(&state, data + i);
     p = create(program, &outputs);
     int rc = pipeline_read_state(p, bytes_buffer_view(&state), &forgotten);
-    INVARIANT(rc == 0 || size >= 6);                        /* nothing was changed */
+    INVARIANT(rc == 0 || size >= 6); /* Shorter inputs leave the state intact, so it must be accepted. */
     if (rc == 0) {
         run(p, events, events + 12);
         for (uint64_t s = 0; s < 20; s++) pipeline_advance(p, BEGIN_MS + 500 * events + 6000 + 1000 * s);

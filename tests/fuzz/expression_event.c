@@ -1,4 +1,4 @@
-/* Events: JSON as strange as it may be and still be valid, and what it means. */
+/* Generates unusual but valid JSON events, together with their expected values. */
 #include <stdio.h>
 
 #include "tests/fuzz/expression.h"
@@ -6,8 +6,8 @@
 struct writer {
     struct oracle *o;
     struct expression_source *source;
-    struct text_builder *json;                /* as sent */
-    struct text_builder compact;              /* without blanks outside strings */
+    struct text_builder *json; /* The text that is passed to the engine. */
+    struct text_builder compact; /* The JSON text without insignificant whitespace. */
 };
 
 static void put(struct writer *w, const char *text)
@@ -34,7 +34,7 @@ static struct oracle_value make_number(struct writer *w)
         return oracle_read_number(text_of(from));
     }
     unsigned whole = expression_byte(w->source, 200), fraction = expression_byte(w->source, 250);
-    if (choice < 5) whole %= 4;                             /* the same number often, in both kinds */
+    if (choice < 5) whole %= 4; /* A small range often produces equal ints and floats. */
     snprintf(text, sizeof text, choice == 3 ? "%u" : choice == 4 ? "%u.0" : choice == 5 ? "%u.%u" : "-%u.%03u", whole, fraction);
     put(w, text);
     return oracle_read_number(text_of(text));

@@ -1,5 +1,5 @@
-/* Every operand is wanted to be of the kind its operator works on, because the front end refuses what can be seen to be nonsense; what
- * events hold is seen by nobody before they come, so fields are where wrong kinds enter. */
+/* Generates random expression trees. Operands have the types that their operator expects, because the compiler rejects
+ * static type errors. Type mismatches are tested through event fields, whose types are known only at run time. */
 #include <stdio.h>
 
 #include "tests/fuzz/expression.h"
@@ -26,7 +26,7 @@ static struct oracle_node *literal(struct oracle *o, const char *text, struct or
     return node;
 }
 
-/* ---- literals ---- */
+/* ---- Literals ---- */
 static struct oracle_node *make_number(struct oracle *o, struct expression_source *s)
 {
     static const char *const odd[] = { "0", "1", "2", "63", "64", "9223372036854775807", "0.0", "0.1", "0.5", "1.5", "2.0", "9007199254740993",
@@ -80,7 +80,8 @@ static struct oracle_node *make_field(struct oracle *o, struct expression_source
     return new_node(o, NODE_FIELD, PICK(s, fields));
 }
 
-/* What runs without the machine: a field or a member of one, and a value. */
+/* Generates a comparison of a field or nested field with a literal. The engine evaluates this form without the bytecode
+ * interpreter. */
 static struct oracle_node *make_comparison(struct oracle *o, struct expression_source *s)
 {
     static const char *const operators[] = { "<", "<=", ">", ">=", "==", "!=" };
@@ -121,7 +122,7 @@ static struct oracle_node *make_leaf(struct oracle *o, struct expression_source 
     return make_leaf(o, s, (enum expression_kind)expression_byte(s, WANT_TIME + 1));
 }
 
-/* ---- operators and functions: result, name, kinds of the operands ---- */
+/* ---- Operator and function signatures ---- */
 struct rule {
     enum expression_kind result;
     enum oracle_node_kind node;

@@ -1,4 +1,4 @@
-/* The text of an expression, twice: with brackets around everything, and with none that the grammar (docs/vpl.md, section 2) does not ask for. */
+/* Prints an expression as VPL, either fully parenthesized or with only the parentheses that the grammar requires. */
 #include "tests/fuzz/expression.h"
 
 enum level { LEVEL_RANGE, LEVEL_OR, LEVEL_AND, LEVEL_NOT, LEVEL_COMPARE, LEVEL_COALESCE, LEVEL_BIT_OR, LEVEL_BIT_XOR, LEVEL_BIT_AND, LEVEL_SHIFT, LEVEL_ADD,
@@ -26,8 +26,8 @@ static int level_of(const struct oracle_node *node)
     switch (node->kind) {
     case NODE_BINARY: return level_of_operator(node->name);
     case NODE_UNARY: return node->name[0] == 'i' ? LEVEL_COMPARE : node->name[0] == 'n' ? LEVEL_NOT : LEVEL_UNARY;
-    case NODE_IF: return LEVEL_RANGE;                       /* what follows its else would belong to it */
-    case NODE_LITERAL: return LEVEL_UNARY;                  /* 1.a is no member */
+    case NODE_IF: return LEVEL_RANGE; /* The else branch would absorb any following operator. */
+    case NODE_LITERAL: return LEVEL_UNARY; /* A literal needs parentheses before a field access, as in (1).a. */
     case NODE_FIELD: case NODE_INDEX: case NODE_SLICE: case NODE_MEMBER: case NODE_ARRAY: case NODE_MAP: case NODE_CALL: return LEVEL_POSTFIX;
     }
     UNREACHABLE();
@@ -38,8 +38,8 @@ static void print(const struct printer *p, const struct oracle_node *node, int l
 static void print_binary(const struct printer *p, const struct oracle_node *node)
 {
     int level = level_of(node), left = level, right = level + 1;
-    if (level == LEVEL_RANGE || level == LEVEL_COMPARE) left = level + 1;   /* no chains */
-    if (level == LEVEL_COALESCE || level == LEVEL_POWER) {  /* from the right */
+    if (level == LEVEL_RANGE || level == LEVEL_COMPARE) left = level + 1; /* Non-associative operators. */
+    if (level == LEVEL_COALESCE || level == LEVEL_POWER) { /* Right-associative operators. */
         left = level + 1;
         right = level;
     }
@@ -95,7 +95,8 @@ static void print_if(const struct printer *p, const struct oracle_node *node)
 
 static void print(const struct printer *p, const struct oracle_node *node, int level_min)
 {
-    bool is_in_brackets = p->is_sparse ? level_of(node) < level_min : node->kind != NODE_FIELD;   /* a.b is a path, which (a).b might not become */
+    /* Fields are never parenthesized, because (a).b might not be compiled as a field path. */
+    bool is_in_brackets = p->is_sparse ? level_of(node) < level_min : node->kind != NODE_FIELD;
     if (is_in_brackets) text_append_char(p->out, '(');
     switch (node->kind) {
     case NODE_LITERAL: case NODE_FIELD: text_append_cstr(p->out, node->name); break;

@@ -1,5 +1,7 @@
-/* Any bytes as the head of a request or an answer: refused with a status and a code, or pieces that lie within the bytes. The
- * first byte says which, and after how many bytes a first, incomplete look at the rest is taken. */
+/* Fuzzes the HTTP header parser. It must either reject the input with a status and an error code, or return slices that
+ * lie within the input.
+ *
+ * The first byte selects request or response parsing. It also sets the length of an initial partial read. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
@@ -14,7 +16,8 @@ static void check_within(const char *start, size_t length, const char *piece, si
 
 static void check_head(const struct http_head *head, const char *copy, size_t length, bool is_request)
 {
-    bool is_root = is_request && text_is(head->target, "/");   /* of an absolute target without path: no piece of the bytes */
+    /* An absolute URL without a path yields a constant "/", which is not part of the input. */
+    bool is_root = is_request && text_is(head->target, "/");
     if (is_request && !is_root) check_within(copy, length, head->target.data, head->target.length);
     if (!is_request) INVARIANT(head->status >= 100 && head->status <= 999);
     INVARIANT(head->headers_count <= LIMIT_HEADERS_COUNT_MAX);

@@ -1,7 +1,7 @@
-/* The hot-path reader against its strict walk: what a known shape shortens must not change. And against the control plane's
- * parser: both accept or both refuse, and they see the same fields. The differences that the specification asks for are allowed
- * here by name: repeated members (the last counts), NUL escapes and halves of surrogate pairs, and the limits on values and
- * members. */
+/* Fuzzes the JSON event scanner. The fast path for known shapes must return the same results as the strict scanner.
+ *
+ * The scanner must also agree with the control plane's JSON parser on validity and field values. The intended
+ * differences are duplicate fields (the last one wins), NUL escapes, unpaired surrogates and size limits. */
 #include <stdlib.h>
 
 #include "common/base/limits.h"
@@ -10,7 +10,7 @@
 #include "common/json/value.h"
 
 #define NAMES 3u
-#define PATHS 2u                                            /* behind the names */
+#define PATHS 2u /* In the result arrays, path values follow the top-level fields. */
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -48,7 +48,8 @@ static void check_same(const struct scan_event *event, const struct scan_value *
     for (size_t i = 0; i < NAMES; i++) INVARIANT(same_value(&values[i], &expected[i]));
 }
 
-/* Each line is a message; twice, so that the second time it has a known shape, in which the next one may fit, too. */
+/* Compares the fast and strict scanners on each line. A line is scanned twice, so that the second scan uses the learned
+ * shape. */
 static void compare_with_strict(struct scan_keys *keys, const struct scan_path *paths, struct text messages)
 {
     struct text message;
@@ -69,7 +70,8 @@ static void compare_with_strict(struct scan_keys *keys, const struct scan_path *
     }
 }
 
-/* The same for vectors of all widths, which must know the same messages: three times, because the second time brings the guesses. */
+/* Checks that all SIMD widths recognize the same messages and agree with the strict scanner. A line is scanned three
+ * times, because the second scan builds the shape's pattern. */
 static void compare_widths(const struct scan_keys *keys, struct text messages)
 {
     const struct shape_vectors *vectors[SHAPE_VECTORS];
@@ -98,7 +100,7 @@ static void compare_widths(const struct scan_keys *keys, struct text messages)
     for (uint32_t i = 0; i < count; i++) shapes_free(shapes[i]);
 }
 
-/* What the control plane refuses and a payload may hold. */
+/* Returns true if the parser error concerns JSON that the control plane rejects but event payloads may contain. */
 static bool is_stricter(const char *message)
 {
     return strstr(message, "number") != NULL || strstr(message, "\\u") != NULL || strstr(message, "surrogate") != NULL || strstr(message, "NUL") != NULL;

@@ -1,4 +1,5 @@
-/* Whatever bytes come in: refused with a place, or a tree that prints and reads back to an equal tree. */
+/* Fuzzes the JSON parser. A rejected input must have an error location. An accepted input must survive printing and
+ * parsing unchanged. */
 #include "common/json/value.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

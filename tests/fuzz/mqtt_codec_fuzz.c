@@ -1,4 +1,5 @@
-/* A hostile broker: whatever it sends is a packet within the input, or refused; a publication survives being written again. */
+/* Fuzzes the MQTT decoder with data from a malicious broker. Decoded packets must lie within the input, and a PUBLISH
+ * must survive an encoding round trip. */
 #include "worker/mqtt/codec.h"
 
 #include "common/base/macros.h"

@@ -1,4 +1,4 @@
-/* The functions of section 4 and the access of 3.7. */
+/* Built-in functions, indexing and slicing for the reference interpreter. */
 #include <math.h>
 #include <stdlib.h>
 
@@ -11,14 +11,15 @@ const char *oracle_kind_name(enum oracle_kind kind)
     return names[kind];
 }
 
-/* ---- code points ---- */
+/* ---- Indexing and slicing ---- */
 static size_t next_point(struct text s, size_t at)
 {
     for (at++; at < s.length && ((unsigned char)s.data[at] & 0xc0) == 0x80;) at++;
     return at;
 }
 
-static size_t point_at(struct text s, size_t n)             /* offset of the n-th code point, or the length */
+/* Returns the byte offset of code point `n`, or the string's length if there are fewer code points. */
+static size_t point_at(struct text s, size_t n)
 {
     size_t at = 0;
     for (; n > 0 && at < s.length; n--) at = next_point(s, at);
@@ -68,7 +69,7 @@ struct oracle_value oracle_slice(struct oracle *o, struct oracle_value container
     return slice;
 }
 
-/* ---- numbers ---- */
+/* ---- Numbers ---- */
 static struct oracle_value whole(struct oracle_value v, double (*round_to)(double))
 {
     if (v.kind != O_FLOAT) return v.kind == O_INT ? v : oracle_null();
@@ -147,7 +148,7 @@ static struct oracle_value to_float(struct oracle_value v)
     return v.kind == O_INT ? oracle_float((double)v.integer) : v;
 }
 
-/* ---- strings ---- */
+/* ---- Strings ---- */
 static bool is_at(struct text s, size_t at, struct text part)
 {
     return at + part.length <= s.length && (part.length == 0 || memcmp(s.data + at, part.data, part.length) == 0);
@@ -185,7 +186,7 @@ static struct oracle_value split(struct oracle *o, struct text s, struct text se
 static struct oracle_value change_case(struct oracle *o, struct text s, bool is_upper)
 {
     struct text_builder out = { 0 };
-    for (size_t i = 0; i < s.length; i++) {                 /* all letters of the generator that are not ASCII: e acute */
+    for (size_t i = 0; i < s.length; i++) { /* The only non-ASCII letter that the generator produces is e acute. */
         char c = s.data[i];
         if (is_upper && c >= 'a' && c <= 'z') c = (char)(c - 32);
         else if (!is_upper && c >= 'A' && c <= 'Z') c = (char)(c + 32);
@@ -228,7 +229,7 @@ static struct oracle_value format(struct oracle *o, struct text t, const struct 
     return oracle_string(oracle_keep(o, &out));
 }
 
-/* ---- arrays and maps ---- */
+/* ---- Arrays and maps ---- */
 static struct oracle_value collect(struct oracle *o, const char *name, struct oracle_value a)
 {
     size_t total = 0;
@@ -308,10 +309,11 @@ static struct oracle_value to_timestamp(struct oracle_value v)
 {
     if (v.kind == O_TIMESTAMP) return v;
     if (v.kind == O_FLOAT && fabs(v.number) < 1e15) return oracle_moment(O_TIMESTAMP, (int64_t)v.number);
-    return v.kind == O_INT ? oracle_moment(O_TIMESTAMP, v.integer) : oracle_null();   /* the generator has no texts of times */
+    /* The generator never produces timestamp strings. */
+    return v.kind == O_INT ? oracle_moment(O_TIMESTAMP, v.integer) : oracle_null();
 }
 
-/* ---- by name and kinds ---- */
+/* ---- Dispatch by function name ---- */
 static bool is(const char *name, const char *other) { return strcmp(name, other) == 0; }
 
 static struct oracle_value call_any(struct oracle *o, const char *name, const struct oracle_value *a, unsigned count)

@@ -1,3 +1,4 @@
+/* Number parsing and value formatting for the reference interpreter. */
 #include <errno.h>
 #include <math.h>
 #include <stdio.h>
@@ -25,7 +26,7 @@ struct oracle_value oracle_read_number(struct text json)
     return oracle_float(strtod(copy, NULL));
 }
 
-/* ---- floats: of every number of digits, the decimals around the value, until one reads back ---- */
+/* ---- Float formatting, by searching for the shortest decimal that parses back to the same value ---- */
 static bool try_digits(double value, int digits, char *text)
 {
     char nearest[40];
@@ -33,9 +34,11 @@ static bool try_digits(double value, int digits, char *text)
     char *e = strchr(nearest, 'e');
     int exponent = (int)strtol(e + 1, NULL, 10) - (digits - 1);
     *e = '\0';
-    if (digits > 1) memmove(nearest + 1, nearest + 2, strlen(nearest + 2) + 1);   /* the point */
+    if (digits > 1) memmove(nearest + 1, nearest + 2, strlen(nearest + 2) + 1); /* Remove the decimal point. */
     long long integer = strtoll(nearest, NULL, 10);
-    for (int step = 0; step < 3; step++) {                  /* the nearest first; then a neighbour, only where gaps differ */
+    /* Try the nearest decimal, then its neighbors. A neighbor can be needed where the spacing between doubles
+     * changes. */
+    for (int step = 0; step < 3; step++) {
         snprintf(text, 40, "%llde%d", integer + (step == 1 ? 1 : step == 2 ? -1 : 0), exponent);
         if (strtod(text, NULL) == value) return true;
     }
@@ -60,7 +63,7 @@ static void write_float(struct text_builder *out, double value)
         exponent++;
     }
     count = snprintf(text, sizeof text, "%lld", digits);
-    int point = count + exponent;                           /* digits before the point */
+    int point = count + exponent; /* Number of digits before the decimal point. */
     if (magnitude < 1e-5 || magnitude >= 1e16) {
         text_append_format(out, count > 1 ? "%.1s.%s" : "%.1s%s", text, text + 1);
         text_append_format(out, "e%d", point - 1);
@@ -73,7 +76,7 @@ static void write_float(struct text_builder *out, double value)
     text_append_cstr(out, point >= count ? "0" : text + (point < 0 ? 0 : point));
 }
 
-/* ---- the rest ---- */
+/* ---- Formatting of other types ---- */
 void oracle_write_string(struct text_builder *out, struct text text)
 {
     static const char *const names[] = { ['\b'] = "\\b", ['\f'] = "\\f", ['\n'] = "\\n", ['\r'] = "\\r", ['\t'] = "\\t", [0x1f] = NULL };

@@ -1,3 +1,4 @@
+/* Value constructors, comparisons and arithmetic for the reference interpreter. */
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -55,10 +56,11 @@ void oracle_put(struct oracle_value *map, struct text key, struct oracle_value v
 bool oracle_is_number(struct oracle_value v) { return v.kind == O_INT || v.kind == O_FLOAT; }
 bool oracle_is_true(struct oracle_value v) { return v.kind == O_BOOL && v.boolean; }
 
-/* ---- comparison: an 80-bit long double holds every int64 and every double exactly ---- */
+/* ---- Comparison ---- */
+/* Converts a number to long double, which represents every int64 and every double exactly. */
 static long double as_real(struct oracle_value v)
 {
-    _Static_assert(__LDBL_MANT_DIG__ >= 64, "the oracle needs x87 numbers");
+    _Static_assert(__LDBL_MANT_DIG__ >= 64, "long double must have a mantissa of at least 64 bits");
     return v.kind == O_INT ? (long double)v.integer : (long double)v.number;
 }
 
@@ -116,10 +118,11 @@ bool oracle_in(struct oracle_value element, struct oracle_value container)
     return false;
 }
 
-/* ---- arithmetic ---- */
+/* ---- Arithmetic ---- */
 static double as_double(struct oracle_value v) { return v.kind == O_INT ? (double)v.integer : v.number; }
 
-/* Digit by digit, like on paper, in base 2^16; the C library rounds the hexadecimal text. */
+/* Computes an integer power by long multiplication in base 2^16. Large results are printed in hexadecimal and rounded
+ * by strtod(). */
 static struct oracle_value exact_power(int64_t base, int64_t exponent)
 {
     uint32_t digits[80] = { 1 };
@@ -133,7 +136,7 @@ static struct oracle_value exact_power(int64_t base, int64_t exponent)
             digits[i] = (uint32_t)(carry & 0xffff);
             carry >>= 16;
         }
-        if (digits[72] != 0 || carry != 0) return oracle_null();   /* over 2^1152 */
+        if (digits[72] != 0 || carry != 0) return oracle_null(); /* A result of 2^1152 or more overflows a double. */
     }
     char text[400] = "0x";
     for (unsigned i = 0; i < ARRAY_COUNT(digits); i++) snprintf(text + 2 + 4 * i, 5, "%04x", digits[ARRAY_COUNT(digits) - 1 - i]);
@@ -192,7 +195,7 @@ static struct oracle_value time_arithmetic(char operator, struct oracle_value a,
 
 struct oracle_value oracle_arithmetic(struct oracle *o, const char *operator, struct oracle_value a, struct oracle_value b)
 {
-    bool is_double = operator[1] == '*';                    /* "**" */
+    bool is_double = operator[1] == '*';
     if (a.kind == O_INT && b.kind == O_INT) return int_arithmetic(operator[0], is_double, a.integer, b.integer);
     if (oracle_is_number(a) && oracle_is_number(b)) return float_arithmetic(operator[0], is_double, as_double(a), as_double(b));
     if (a.kind == O_STRING && b.kind == O_STRING && operator[0] == '+') {

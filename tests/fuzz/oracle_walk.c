@@ -1,9 +1,9 @@
-/* Section 3, node by node. */
+/* Evaluates expression trees for the reference interpreter. */
 #include "tests/fuzz/oracle.h"
 
 static bool is(const char *name, const char *other) { return strcmp(name, other) == 0; }
 
-/* and, or, ??: the right side may not count at all. */
+/* Evaluates the short-circuit operators `and`, `or` and `??`. Returns false for any other operator. */
 static bool walk_lazily(struct oracle *o, const struct oracle_node *node, struct oracle_value *out)
 {
     if (is(node->name, "??")) {
@@ -34,7 +34,8 @@ static struct oracle_value walk_binary(struct oracle *o, const struct oracle_nod
     if (is(op, "not in")) return oracle_bool(!oracle_in(a, b));
     if (is(op, "..") || is(op, "..=")) {
         bool is_one_more = is(op, "..=") && b.kind == O_INT;
-        if (is_one_more && b.integer == INT64_MAX) {        /* a corner that range() has no number for */
+        /* Skip this case, because the exclusive upper bound would overflow. */
+        if (is_one_more && b.integer == INT64_MAX) {
             o->is_heavy = true;
             return oracle_null();
         }
@@ -104,7 +105,7 @@ static struct oracle_value walk(struct oracle *o, const struct oracle_node *node
     UNREACHABLE();
 }
 
-/* Nobody compares what has become heavy, so nothing is done with it: the oracle is plain, not fast. */
+/* Evaluation stops once a value is too large. Such results are never compared and would be slow to compute. */
 struct oracle_value oracle_walk(struct oracle *o, const struct oracle_node *node)
 {
     struct oracle_value v = o->is_heavy ? oracle_null() : walk(o, node);

@@ -1,4 +1,4 @@
-/* What a member sends that is broken: it is refused, or read and written again as the same bytes. */
+/* Fuzzes the Raft message decoder. An accepted message must decode to the same type after it is encoded again. */
 #include "raft/message_codec.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

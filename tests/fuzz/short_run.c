@@ -1,6 +1,7 @@
-/* Stands in for libFuzzer where every change is tested: each input of the corpus, then changed copies of them, in the same order every time,
- * for 5 s of a processor. The long search is tests/fuzz/run. Without arguments; with files: those alone. The input that ended a run is kept beside
- * the binary, in NAME.crash. */
+/* A deterministic replacement for libFuzzer, used by the regular test suite. Use tests/fuzz/run for longer runs.
+ *
+ * Without arguments, the driver runs the corpus and then mutations of it for 5 s of CPU time. With file arguments, it
+ * runs only those files. A crashing input is saved next to the binary as NAME.crash. */
 #include <fcntl.h>
 #include <glob.h>
 #include <signal.h>
@@ -19,10 +20,11 @@
 #define CHANGES_MAX 8u
 #define PIECE_MAX 32u
 #define SEARCH_NS UINT64_C(5000000000)
-#define RUNS_BETWEEN_LOOKS 64u             /* at the clock, which takes as long as a small input */
+#define RUNS_BETWEEN_LOOKS 64u /* Reading the clock takes as long as running a small input. */
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
-void __sanitizer_set_death_callback(void (*callback)(void)) __attribute__((weak));       /* of the sanitizers' runtime, where there is one */
+/* Provided by the sanitizer runtime. NULL in builds without sanitizers. */
+void __sanitizer_set_death_callback(void (*callback)(void)) __attribute__((weak));
 
 struct input {
     uint8_t data[BYTES_MAX];
@@ -30,10 +32,10 @@ struct input {
 };
 
 static char crash_path[4096];
-static const uint8_t *current;                     /* what LLVMFuzzerTestOneInput has now */
+static const uint8_t *current; /* The input that is being tested. */
 static size_t current_size;
 
-/* Only calls that a signal handler may make. */
+/* Saves the current input to the crash file. Must be async-signal-safe. */
 static void keep_current(void)
 {
     int fd = open(crash_path, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0644);
@@ -49,7 +51,7 @@ static void on_abort(int number)
     keep_current();
 }
 
-/* A copy as long as the input: a sanitizer sees who reads beyond it. */
+/* Runs the target on an exactly sized heap copy of the input, so that ASan detects out-of-bounds reads. */
 static void run(const struct input *input)
 {
     uint8_t *copy = mem_alloc(input->size + (input->size == 0));
@@ -68,7 +70,7 @@ static void read_input(struct input *out, const char *path)
     (void)fclose(file);
 }
 
-/* Puts a piece of `from` at a random place, instead of `removed` bytes that are there. */
+/* Replaces `removed` bytes at a random offset with `size` bytes from `chunk`. */
 static void replace(struct input *input, struct rng *rng, const uint8_t *piece, size_t size, size_t removed)
 {
     size_t at = rng_below(rng, input->size + 1);
@@ -117,7 +119,7 @@ int main(int argc, char **argv)
         for (uint64_t left = 1 + rng_below(&rng, CHANGES_MAX); left > 0; left--) change(changed, &rng, &inputs[rng_below(&rng, found.gl_pathc)]);
         run(changed);
     }
-    printf("%zu inputs, and %u changed ones\n", found.gl_pathc, runs);
+    printf("%zu inputs, %u mutations\n", found.gl_pathc, runs);
     free(inputs);
     globfree(&found);
     return 0;

@@ -1,5 +1,5 @@
-/* Any bytes as a program: diagnostics with positions, or a program that can be printed. The length picks the mode, so that any
- * program is an input as it stands. */
+/* Fuzzes the VPL compiler. Every diagnostic must have a position, and every compiled program must be printable. The
+ * input length selects the compiler mode, so that unmodified VPL files can serve as seeds. */
 #include "tests/unit/common/vpl/dump.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

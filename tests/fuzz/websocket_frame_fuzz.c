@@ -1,5 +1,5 @@
-/* Any bytes from a peer: messages within their bound, or a breach that says why. However the bytes are cut into pieces, the same
- * is found; and a message that was found is found again when it is sent on. */
+/* Fuzzes the WebSocket decoder. It must return messages within the size limit, or a protocol error with a reason. The
+ * result must not depend on how the input is split into chunks. Every message must survive an encoding round trip. */
 #include "common/net/websocket_frame.h"
 
 #include "common/base/macros.h"
@@ -8,7 +8,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 #define MESSAGE_BYTES_MAX 1024u
 
-struct tally {                /* of what was found */
+struct tally { /* A digest of the decoder's results. */
     uint64_t hash;
     unsigned count;
 };
@@ -36,7 +36,7 @@ static void send_on(const struct bytes_buffer *message)
     bytes_buffer_free(&frame);
 }
 
-/* False after a breach. */
+/* Decodes one chunk. Returns false on a protocol error. */
 static bool decode_piece(struct websocket_decoder *decoder, struct bytes piece, struct tally *tally)
 {
     for (;;) {

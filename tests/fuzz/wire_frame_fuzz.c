@@ -1,4 +1,5 @@
-/* A message from the other side is refused with a sentence, or written again and read back as the same message. */
+/* Fuzzes the parser for messages between workers and coordinators. A rejected message must have an error text. An
+ * accepted message must survive a round trip unchanged. */
 #include "common/wire/ws_frame.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

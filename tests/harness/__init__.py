@@ -1,1 +1,1 @@
-"""Starts real brokers, coordinators and workers as processes on loopback, and waits on events. Used by every test above units."""
+"""Shared harness for integration tests. Runs real brokers, coordinators and workers as processes or containers."""

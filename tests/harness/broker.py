@@ -1,4 +1,6 @@
-"""The broker of a test, on a port and a folder of its own: a mosquitto, or what PERUN_BROKER names, with the settings that its package is installed with."""
+"""MQTT brokers for tests. Each broker has its own port and directory.
+
+The default is Mosquitto. PERUN_BROKER selects another broker, which runs with the default settings of its package."""
 import contextlib
 import os
 import pathlib
@@ -8,9 +10,9 @@ import threading
 
 from .process import ROOT, Process, free_port, wait_until
 
-START_TIMEOUT_S = 30                     # guards against hanging; the machine may be busy
-ERLANG_START_TIMEOUT_S = 180             # ejabberd and RabbitMQ take ten seconds of a processor
-# What clients say who they are. One of RabbitMQ that says nothing is its user guest.
+START_TIMEOUT_S = 30  # Generous, because the machine may be busy.
+ERLANG_START_TIMEOUT_S = 180  # ejabberd and RabbitMQ need about 10 s of CPU time to start.
+# Client credentials by broker type. RabbitMQ needs none, because it maps anonymous clients to the user "guest".
 LOGINS = {"ejabberd": {"username": "perun", "password": "perun"}}
 
 
@@ -19,12 +21,12 @@ def kind():
 
 
 class Broker:
-    """mosquitto with the shipped configuration's settings, on a port and a folder of its own."""
+    """A Mosquitto broker with the settings from docker/mosquitto.conf."""
     has_qos_2 = True
-    has_fence = True                     # it tells whether a session held a subscription
-    saves_sessions = True                # when it stops in order
+    has_fence = True  # UNSUBACK reports whether the subscription existed, which standby fencing requires.
+    saves_sessions = True  # Sessions survive a graceful restart.
     sends_one_at_a_time = starts_slowly = False
-    queue_max = None                     # messages that may wait in a session; None: more than any test leaves there
+    queue_max = None  # Maximum number of queued messages per session. None if no test reaches the limit.
 
     def __init__(self, folder, port=None, extra="", name="broker"):
         self._place(folder, name, port)
@@ -50,11 +52,12 @@ class Broker:
         since = len(self.process.lines)
         self.process.start()
         self.process.wait_line(last_words, timeout, since=since)
-        wait_until(self.answers, timeout, f"an answer of {self.process.name}")
+        wait_until(self.is_responding, timeout, f"a response from {self.process.name}")
         return self
 
-    def answers(self):
-        """Whether it is in its loop: before, mosquitto says that it runs, but may still miss a SIGTERM."""
+    def is_responding(self):
+        """Returns True if the broker responds to CONNECT. Mosquitto logs "running" before it enters its main loop, and
+        can miss a SIGTERM in between."""
         with socket.create_connection((self.host, self.port), timeout=START_TIMEOUT_S) as connection:
             connection.sendall(b"\x10\x11\0\4MQTT\4\2\0\0\0\5ready")
             return connection.recv(1) == b"\x20"
@@ -64,7 +67,7 @@ class Broker:
         return self.start()
 
     def restart_empty(self):
-        """Without the sessions and messages that it had stored."""
+        """Restarts the broker without its stored sessions and messages."""
         if self.process.is_alive():
             self.process.terminate()
         if self.saved.is_dir():
@@ -78,10 +81,10 @@ class Broker:
 
 
 class Ejabberd(Broker):
-    """Everybody may log in, and there is nothing but MQTT; what that does is as installed."""
+    """An ejabberd server that allows anonymous logins and runs only the MQTT module, with default settings."""
     has_fence = saves_sessions = False
     sends_one_at_a_time = starts_slowly = True
-    queue_max = 5000                     # one more, and it ends the session with all of them
+    queue_max = 5000  # Above this limit, ejabberd discards the session and all of its queued messages.
 
     def __init__(self, folder, name="broker"):
         self._place(folder, name)
@@ -103,7 +106,7 @@ modules:
 
 
 class RabbitMQ(Broker):
-    """Only the plugin for MQTT is added to what is installed."""
+    """A RabbitMQ server with default settings and the MQTT plugin enabled."""
     has_qos_2 = has_fence = False
     starts_slowly = True
 
@@ -117,18 +120,19 @@ class RabbitMQ(Broker):
                "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "-kernel inet_dist_use_interface {127,0,0,1}",
                "RABBITMQ_CONFIG_FILE": str(self.folder / "rabbitmq"), "RABBITMQ_ENABLED_PLUGINS_FILE": str(self.folder / "plugins"),
                "RABBITMQ_MNESIA_BASE": str(self.saved), "RABBITMQ_LOG_BASE": str(self.folder),
-               "detached": "yes"}        # its script becomes the broker, so that the broker is our child
-        self.names = Process(f"{name}-names", ["epmd"], self.folder, env=env)        # else it starts one that stays
+               "detached": "yes"}  # Makes the start script exec the broker, so that the broker is our direct child.
+        # Start epmd explicitly, or RabbitMQ would start an epmd daemon that outlives the test.
+        self.epmd = Process(f"{name}-names", ["epmd"], self.folder, env=env)
         self.process = Process(name, [PACKAGES["rabbitmq"][1]], self.folder, env=env)
 
     def start(self):
-        if not self.names.is_alive():
-            self.names.start()
+        if not self.epmd.is_alive():
+            self.epmd.start()
         return self._start("Server startup complete", ERLANG_START_TIMEOUT_S)
 
     def stop(self):
         super().stop()
-        self.names.stop()
+        self.epmd.stop()
 
 
 KINDS = {"mosquitto": Broker, "ejabberd": Ejabberd, "rabbitmq": RabbitMQ}
@@ -140,13 +144,13 @@ def new_broker(folder):
 
 
 class Bridge:
-    """A port that leads to the broker until it is cut: connections end, new ones are refused."""
+    """A TCP proxy to the port `target`. cut() closes all connections and refuses new ones."""
 
     def __init__(self, target):
         self.target = target
         self.port = free_port()
         self.pairs = []
-        self.forth = self.back = bytes   # what becomes of each piece on its way to the target, and from it
+        self.forth = self.back = bytes  # Hooks that transform each chunk sent to and received from the target.
 
     def open(self):
         self.listener = socket.create_server(("127.0.0.1", self.port))
@@ -164,7 +168,7 @@ class Bridge:
     def _accept(self, listener):
         with contextlib.suppress(OSError):
             while True:
-                here, _ = listener.accept()      # ends with the listener
+                here, _ = listener.accept()  # Raises OSError when cut() closes the listener.
                 there = socket.create_connection(("127.0.0.1", self.target))
                 self.pairs.append((here, there))
                 for ends in ((here, there, True), (there, here, False)):
@@ -174,7 +178,9 @@ class Bridge:
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
                 data = (self.forth if is_forth else self.back)(data)
-                with contextlib.suppress(OSError):       # its last words may be under way: the other direction ends both, behind them
+                # Ignore send errors, because data from the closed peer may still be in flight. The thread for the
+                # opposite direction forwards that data and then closes both sockets.
+                with contextlib.suppress(OSError):
                     sink.sendall(data)
         for end in (source, sink):
             with contextlib.suppress(OSError):

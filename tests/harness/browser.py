@@ -1,4 +1,4 @@
-"""A page in headless Chromium, driven by its debugging protocol."""
+"""Controls a page in headless Chromium through the DevTools protocol."""
 import base64
 import json
 import os
@@ -14,7 +14,8 @@ from .process import Process, WaitTimeout, wait_until
 START_TIMEOUT_S = 60
 FILES = ("[...performance.getEntriesByType('navigation'), ...performance.getEntriesByType('resource')]"
          ".filter(e => e.name.includes('/ui/')).reduce((sum, e) => sum + e.decodedBodySize, 0)")
-# The contrast of WCAG 2 between each visible text and all that lies below it, in both themes. A canvas reads colours of any notation, and mixes them.
+# JavaScript that lists visible text whose WCAG 2 contrast ratio is below 4.5 in either theme. The script uses a canvas
+# to parse CSS colors and to blend the background layers.
 FAINT = """(() => {
   const pen = new OffscreenCanvas(1, 1).getContext('2d', { willReadFrequently: true }), known = new Map(), faint = [], root = document.documentElement;
   const light = layers => {
@@ -42,12 +43,13 @@ FAINT = """(() => {
 
 
 def _connect(url):
-    """What comes is decoded, which finds bad UTF-8: the library would look for it first, byte by byte in Python."""
+    """Opens a WebSocket. Skips the library's slow UTF-8 validation, because decoding also detects invalid UTF-8."""
     return websocket.create_connection(url, timeout=START_TIMEOUT_S, suppress_origin=True, skip_utf8_validation=True)
 
 
 class Page:
-    """`with Page(folder) as page:`; what goes wrong in the page (errors, refusals by its content security policy) is kept in `problems`."""
+    """A browser page, used as a context manager. JavaScript errors and content security policy violations are collected
+    in `problems`."""
 
     def __init__(self, folder, width=1440, height=900):
         path = shutil.which("chromium-headless-shell") or "/usr/bin/chromium-headless-shell"
@@ -72,18 +74,20 @@ class Page:
 
     def __exit__(self, *_):
         self._socket.close()
-        os.killpg(self.process.pid, signal.SIGKILL)      # what was started is a script that runs the browser
+        # Kill the whole process group, because the child is only a wrapper script.
+        os.killpg(self.process.pid, signal.SIGKILL)
         self.process.stop()
 
     def __call__(self, method, **parameters):
-        """One call of the protocol; events that come meanwhile are looked through."""
+        """Calls a DevTools method and returns its result. Records any events that arrive before the response."""
         self._calls += 1
         self._socket.send(json.dumps({"id": self._calls, "method": method, "params": parameters}))
         while True:
             message = json.loads(self._socket.recv())
             if message.get("id") == self._calls:
                 if re.search(r"navigated|context", message.get("error", {}).get("message", "")):
-                    raise ConnectionError(f"{method}: the page is just being replaced: {message['error']}")          # who waits asks again
+                    # wait_until() retries after a ConnectionError.
+                    raise ConnectionError(f"{method}: the page is navigating: {message['error']}")
                 assert "error" not in message, (method, message["error"])
                 return message["result"]
             self._note(message)
@@ -98,13 +102,13 @@ class Page:
         wait_until(lambda: "errorText" not in self("Page.navigate", url=url), 30, f"{url} to open")
 
     def run(self, script):
-        """The value of a JavaScript expression, awaited if it is a promise."""
+        """Evaluates a JavaScript expression and returns its value. Promises are awaited."""
         answer = self("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
         assert "exceptionDetails" not in answer, answer["exceptionDetails"]
         return answer["result"].get("value")
 
     def text(self, selector="body"):
-        """What a reader sees of the first element that fits; "" if there is none."""
+        """Returns the visible text of the first matching element, or "" if no element matches."""
         return self.run(f"document.querySelector({json.dumps(selector)})?.innerText || ''")
 
     def wait_text(self, part, selector="body", timeout=120):
@@ -115,13 +119,13 @@ class Page:
         try:
             return wait_until(shown, timeout, f"{part!r} on the page")
         except WaitTimeout as timeout_:
-            raise WaitTimeout(f"{timeout_}\nthe page says: {self.text()[:500]!r}\nproblems: {self.problems[:3]}") from None
+            raise WaitTimeout(f"{timeout_}\npage text: {self.text()[:500]!r}\nproblems: {self.problems[:3]}") from None
 
     def faint_texts(self):
         return self.run(FAINT)
 
     def file_bytes(self):
-        """Of the files of the dashboard that it has loaded so far, unpacked."""
+        """Returns the total uncompressed size of the dashboard files loaded so far."""
         return self.run(FILES)
 
     def screenshot(self, path):

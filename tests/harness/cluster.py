@@ -1,21 +1,22 @@
-"""A cluster of real processes: a broker, coordinators, workers."""
+"""Runs a test cluster of local processes, consisting of a broker, coordinators and workers."""
 import os
 import pathlib
 import shutil
 import tempfile
 
-from .broker import LOGINS, START_TIMEOUT_S, Broker, kind, new_broker        # noqa: F401: tests take Broker from here
+from .broker import LOGINS, START_TIMEOUT_S, Broker, kind, new_broker  # noqa: F401 (Broker is re-exported)
 from .http import Api
 from .process import ROOT, Process, free_port, wait_until
 
 
 LAST_LINES = 40
-PATIENT = ["--ping-misses", "50"]        # 5 s of silence
-LONG_REIGN = ["--raft-election-ms", "20000"]     # a leader stays until it ends or hands over, however long the machine stands still
+PATIENT = ["--ping-misses", "50"]  # Close a worker connection only after 5 s without a message.
+# Prevents spurious elections on a busy machine. The leader changes only if it exits or transfers leadership.
+LONG_REIGN = ["--raft-election-ms", "20000"]
 
 
 def binary():
-    """The perun binary under test: PERUN_BINARY, else the release build."""
+    """Returns the path of the perun binary under test, which is PERUN_BINARY or the release build."""
     return os.path.abspath(os.environ.get("PERUN_BINARY") or ROOT / "build/release/perun")
 
 
@@ -27,7 +28,7 @@ class Coordinator:
         self.port, self.raft_port = port, port + 1
         self.url = f"http://127.0.0.1:{port}"
         self.flags = flags
-        self.prefix = []                 # a command that runs the process, e.g. under a group of its own
+        self.prefix = []  # Optional wrapper command, for example to run the process under a different group id.
         self.data_dir = cluster.folder / f"{self.name}-data"
         self.api = Api(self.url, cluster.key)
         self.process = None
@@ -63,10 +64,10 @@ class Worker:
         self.flags = flags
         self.api = Api(self.url, cluster.key, prefix="/api/v1/pipelines/")
         self.process = None
-        self.prefix = []                 # a command that runs the process, e.g. under a group of its own
+        self.prefix = []  # Optional wrapper command, for example to run the process under a different group id.
 
     def start(self):
-        argv = [*self.prefix, binary(), "server", "--port", self.port, "--worker-id", self.id, "--workdir", self.cluster.folder]
+        argv = [*self.prefix, binary(), "worker", "--port", self.port, "--worker-id", self.id, "--workdir", self.cluster.folder]
         if self.home is not None:
             argv += ["--coordinator", self.home.url]
         if self.cluster.key:
@@ -82,10 +83,10 @@ class Worker:
 
 
 class Cluster:
-    """`with Cluster(coordinators=3, workers=4) as cluster:`; everything is up, led and ready inside, and gone afterwards.
+    """Context manager that starts a cluster, waits for a leader and ready workers, and stops everything on exit.
 
-    is_patient: nobody is given up for a silence as long as those of a machine that has other things to do. What measures how soon a silence is
-    noticed sets it to False."""
+    By default, failure detection is slowed down so that a stall on a busy machine does not trigger a failover. Tests
+    that measure the detection time must pass relaxed_timeouts=False."""
 
     def __init__(self, coordinators=3, workers=4, key=None, broker=True, env=None, coordinator_flags=(), worker_flags=(), homes=None, keep=None,
                  is_patient=True):
@@ -117,7 +118,8 @@ class Cluster:
         assert not diverged, diverged
 
     def print_last_lines(self):
-        """pytest shows them beside a failure: what happens once in a hundred runs must explain itself."""
+        """Prints the end of each node's log. pytest includes it in the failure report, which helps to debug rare
+        failures."""
         for part in self.coordinators + self.workers:
             lines = part.process.lines if part.process else []
             print("", f"the last {LAST_LINES} of {len(lines)} lines of {part.name if part in self.coordinators else part.id}:", *lines[-LAST_LINES:], sep="\n")
@@ -134,7 +136,7 @@ class Cluster:
         for worker in self.workers:
             worker.start()
         self.wait_workers_ready()
-        for worker in self.workers:      # the coordinator knows it before the worker does
+        for worker in self.workers:  # The coordinator marks a worker ready before the worker itself reports readiness.
             wait_until(lambda w=worker: w.api.get("/readyz").status == 200, START_TIMEOUT_S, f"/readyz of {worker.id}")
         return self
 
@@ -148,11 +150,11 @@ class Cluster:
             shutil.rmtree(self.folder, ignore_errors=True)
 
     def alive(self):
-        """The coordinators that can answer."""
+        """Returns the coordinators that are running and not frozen."""
         return [c for c in self.coordinators if c.process and not c.process.is_frozen and c.process.is_alive()]
 
     def leader(self, among=None):
-        """The coordinator that all living ones, or all of these, name as leader, or None."""
+        """Returns the leader if all coordinators in `among` (default: all running ones) agree on it, otherwise None."""
         alive = among or self.alive()
         named = {c.raft()["leader_id"] for c in alive}
         if len(named) != 1 or None in named:
@@ -161,15 +163,16 @@ class Cluster:
         return leader if leader in alive else None
 
     def wait_leader(self, timeout=START_TIMEOUT_S, among=None):
-        return wait_until(lambda: self.leader(among), timeout, "one leader named by all")
+        return wait_until(lambda: self.leader(among), timeout, "all coordinators to agree on a leader")
 
     def wait_voters(self):
-        """A new group takes its members in one after the other: until then it cannot do without the first ones."""
+        """Waits until all coordinators are voters. A new Raft cluster adds its members one at a time, and may not
+        survive a failure before then."""
         def all_vote():
             leader = self.leader()
             answer = leader and leader.api.get("members")
             return answer and answer.status == 200 and [m["role"] for m in answer.json["members"]] == ["voter"] * len(self.coordinators)
-        wait_until(all_vote, START_TIMEOUT_S, "all coordinators to vote")
+        wait_until(all_vote, START_TIMEOUT_S, "all coordinators to become voters")
 
     def api(self):
         return self.alive()[0].api
@@ -192,7 +195,7 @@ class Cluster:
         return wait_until(all_ready, timeout, f"workers {sorted(ids)} to be ready")
 
     def placements(self):
-        """instance name -> (worker id, status), of every group."""
+        """Returns a map from "group/pipeline" to (worker id, status) for all pipelines."""
         topology = self.api().get("topology").json
         return {f"{g['group_name']}/{p['name']}": (p["worker_id"], p["status"]) for g in topology["groups"] for p in g["pipelines"]}
 
@@ -202,9 +205,9 @@ class Cluster:
         spec = {"name": name, "connector_type": "mqtt", "params": params}
         last = []
 
-        def is_taken():                  # a leader that has just changed is no reason to fail: the same again is 200
+        def is_taken():  # Retry during a leader change. Repeating the request is safe and returns 200.
             last[:] = [(api or self.api()).post("connectors", spec)]
             assert last[0].status in (200, 201, 421, 503), last[0]
             return last[0].status in (200, 201)
-        wait_until(is_taken, 30, f"the connector {name} to be taken")
+        wait_until(is_taken, 30, f"connector {name} to be created")
         return last[0]

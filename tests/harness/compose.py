@@ -1,4 +1,4 @@
-"""A cluster of containers with the interface of cluster.Cluster: whoever breaks one can break the other."""
+"""A cluster of containers with the same interface as cluster.Cluster, so that fault drills can run on either."""
 import concurrent.futures
 import os
 import pathlib
@@ -20,7 +20,7 @@ EXIT_BY_SIGNAL = 128
 
 
 class ContainerProcess(Process):
-    """Process 1 of a container, from one start to its end."""
+    """One run of a container's main process, from start to exit."""
 
     def __init__(self, container, log_dir, lines=()):
         super().__init__(container.service, [], log_dir)
@@ -49,7 +49,7 @@ class ContainerProcess(Process):
 
     @property
     def pid(self):
-        raise Skip("needs the process id, and a container does not show it")
+        raise Skip("requires a process id, which is not available for containers")
 
     def is_alive(self):
         return self.container.is_running()
@@ -68,7 +68,7 @@ class ContainerProcess(Process):
 
     @staticmethod
     def _code(exit_code):
-        """Process 1 that a signal ended is shown as 128 + number."""
+        """Converts Docker's exit code for a killed process (128 + signal) to Python's convention (-signal)."""
         return EXIT_BY_SIGNAL - exit_code if exit_code > EXIT_BY_SIGNAL else exit_code
 
     def wait(self, timeout=PATIENCE_S):
@@ -136,14 +136,16 @@ class ContainerBroker:
     def __init__(self, cluster, container):
         self.host, self.port, self.container = BROKER, 1883, container
         self.process = ContainerProcess(container, cluster.folder)
-        self.address = None              # of all its lives: the load keeps to it, as a name that is away takes seconds to resolve
+        # The IP address must stay the same across restarts. Load generators connect by address, because resolving the
+        # name of a stopped container takes seconds.
+        self.address = None
 
     def start(self):
         since = len(self.process.lines)
         self.process.start()
         self.process.wait_line("running", 20, since=since)
         now = self.container.address()
-        assert self.address in (None, now), f"the broker has moved from {self.address} to {now}: somebody took its address meanwhile"
+        assert self.address in (None, now), f"the broker's address changed from {self.address} to {now} during the restart"
         self.address = now
         return self
 
@@ -152,11 +154,12 @@ class ContainerBroker:
 
 
 class ComposeCluster(Cluster):
-    """Some or all containers of the compose project PROJECT. Inside `with` they have begun with empty volumes; afterwards none runs."""
+    """Context manager for containers of the Compose project named by the PROJECT environment variable. The containers
+    start with empty volumes and are killed on exit."""
 
     def __init__(self, coordinators=3, workers=4, **options):
         if options:
-            raise Skip(f"containers are made once, without {', '.join(sorted(options))}")
+            raise Skip(f"the container runner does not support the options {', '.join(sorted(options))}")
         self.project = os.environ["PROJECT"]
         self.parts = engine.containers(self.project)
         self.folder = pathlib.Path(tempfile.mkdtemp(prefix="perun-"))
@@ -171,7 +174,7 @@ class ComposeCluster(Cluster):
         self.workers = [ContainerWorker(self, self.parts[n], self._home(n)) for n in names[1]]
 
     def _home(self, worker):
-        """The coordinator that the command of this container names."""
+        """Returns the coordinator that the worker's --coordinator flag refers to."""
         command = self.parts[worker].inspect()["Config"]["Cmd"]
         return next(c for c in self.coordinators if c.url == command[command.index("--coordinator") + 1])
 

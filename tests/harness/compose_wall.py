@@ -1,6 +1,7 @@
-"""Cuts and delays between containers: a helper joins the network namespace of one and sets rules there. What it needs is the engine, no root.
+"""Injects network partitions and latency between containers.
 
-Rules are of one namespace and go with it: a container that restarts is reachable again."""
+A helper container joins the target's network namespace and installs firewall rules there. This requires access to
+Docker, but not root. The rules belong to the namespace, so restarting a container removes them."""
 import concurrent.futures
 import json
 
@@ -12,9 +13,10 @@ TOOL = ["python3", "/perun/tests/harness/link.py"]
 CAPABILITIES = ["NET_ADMIN", "NET_RAW"]
 
 
-def drop(peer, port, is_here=False):
-    """Rules that let nothing pass between a namespace and `port`, which is there at `peer`, or here when `peer` asks."""
-    there, here = ("sport", "dport") if is_here else ("dport", "sport")
+def drop(peer, port, is_local_port=False):
+    """Returns nft rules that drop TCP traffic to and from `peer`. `port` is the peer's port, or a local port if
+    is_local_port is set."""
+    there, here = ("sport", "dport") if is_local_port else ("dport", "sport")
     flow_out, flow_in = f"ip daddr {peer} tcp {there} {port}", f"ip saddr {peer} tcp {here} {port}"
     chain_out, chain_in = f"add rule {link.TABLE} out", f"add rule {link.TABLE} in"
     return (f"{chain_out} {flow_out} tcp flags syn counter name syns drop\n{chain_out} {flow_out} counter name dropped drop\n"
@@ -24,50 +26,51 @@ def drop(peer, port, is_here=False):
 class ContainerWall:
     def __init__(self, project):
         self.project = project
-        self.cut_off = {}                # id -> Container whose namespace has rules
+        self.partitioned = {}  # Containers that have firewall rules installed, by container id.
         self.delays = []
 
-    def _beside(self, container, argv, run=engine.run_helper):
+    def _run_in_namespace(self, container, argv, run=engine.run_helper):
         return run(self.project, TOOLS_IMAGE, TOOL + argv, NetworkMode=f"container:{container.id}", CapAdd=CAPABILITIES)
 
     def _apply(self, rules):
-        """rules: Container -> text. Returns the monotonic ns at which the last of them was in force."""
-        self.cut_off.update({container.id: container for container in rules})
+        """Installs `rules`, a map from Container to nft script. Returns the monotonic time in nanoseconds at which the
+        last rule took effect."""
+        self.partitioned.update({container.id: container for container in rules})
         with concurrent.futures.ThreadPoolExecutor(max_workers=4) as pool:
-            return max(int(said) for said in pool.map(lambda item: self._beside(item[0], ["apply", item[1]]), rules.items()))
+            return max(int(said) for said in pool.map(lambda item: self._run_in_namespace(item[0], ["apply", item[1]]), rules.items()))
 
     def cut(self, nodes, servers):
-        """Drops everything between these nodes and these servers' ports, both ways."""
+        """Drops all traffic between `nodes` and the listening ports of `servers`, in both directions."""
         ends = [(server.container.address(), server.port) for server in servers]
         return self._apply({node.container: "".join(drop(*end) for end in ends) for node in nodes})
 
     def cut_peers(self, node, peers):
-        """Drops what one coordinator and these others say to each other on their Raft ports; everybody else reaches all of them."""
-        rules = "".join(drop(a, p.raft_port) + drop(a, node.raft_port, is_here=True) for p, a in ((p, p.container.address()) for p in peers))
+        """Drops Raft traffic between the coordinator `node` and `peers`. Other traffic is not affected."""
+        rules = "".join(drop(a, p.raft_port) + drop(a, node.raft_port, is_local_port=True) for p, a in ((p, p.container.address()) for p in peers))
         return self._apply({node.container: rules})
 
     def cut_server(self, node):
-        """Nobody reaches this server any more."""
+        """Drops all incoming traffic to the listening port of `node`."""
         return self._apply({node.container: f"add rule {link.TABLE} in tcp dport {node.port} counter name dropped drop\n"})
 
     def delay(self, coordinators, delay_ms, jitter_ms):
-        """Every packet between Raft ports takes so much longer, each way."""
+        """Delays every Raft packet by delay_ms, plus or minus jitter_ms, in each direction."""
         for node in coordinators:
             argv = ["delay", str(node.raft_port), str(delay_ms), str(jitter_ms)]
-            self.delays.append(self._beside(node.container, argv, run=engine.helper))
+            self.delays.append(self._run_in_namespace(node.container, argv, run=engine.helper))
         for helper in self.delays:
-            wait_until(lambda h=helper: "delaying" in h.logs(), 15, "the delay to be in force")
+            wait_until(lambda h=helper: "delaying" in h.logs(), 15, "the delay to take effect")
 
     def counted(self, name="dropped"):
-        return sum(json.loads(self._beside(c, ["counters"]))[name] for c in self.cut_off.values() if c.is_running())
+        return sum(json.loads(self._run_in_namespace(c, ["counters"]))[name] for c in self.partitioned.values() if c.is_running())
 
     def heal(self):
-        """Lifts every cut and delay; returns how many packets they have dropped or held."""
+        """Removes all partitions and delays. Returns the number of packets that were dropped or delayed."""
         count = 0
-        living = [c for c in self.cut_off.values() if c.is_running()]
+        living = [c for c in self.partitioned.values() if c.is_running()]
         with concurrent.futures.ThreadPoolExecutor(max_workers=4) as pool:
-            count += sum(sum(json.loads(said).values()) for said in pool.map(lambda c: self._beside(c, ["heal"]), living))
-        self.cut_off.clear()
+            count += sum(sum(json.loads(said).values()) for said in pool.map(lambda c: self._run_in_namespace(c, ["heal"]), living))
+        self.partitioned.clear()
         while self.delays:
             helper = self.delays.pop()
             helper.stop()
@@ -76,7 +79,7 @@ class ContainerWall:
         return count
 
     def connections_of(self, node):
-        """(local port, peer port) of its established connections."""
+        """Returns (local port, peer port) for each established TCP connection of `node`."""
         rows = [line.split() for line in node.container.run("cat", "/proc/1/net/tcp").split("\n")[1:] if line]
         return {tuple(int(end.rsplit(":", 1)[1], 16) for end in row[1:3]) for row in rows if row[3] == "01"}
 

@@ -1,4 +1,5 @@
-"""A cluster of containers as a driver inside their network sees it: names for addresses, the engine for kills."""
+"""Support for end-to-end test drivers that run inside the cluster's Docker network. Nodes are addressed by service name
+and controlled through the Docker API."""
 import os
 import socket
 import time
@@ -17,7 +18,7 @@ def filter_program(topic_in, topic_out):
 
 
 class Node:
-    """A coordinator or a worker: its container, and its API by the name of its service."""
+    """A coordinator or worker container, with a client for its HTTP API."""
 
     def __init__(self, service, container, port):
         self.name = service
@@ -46,7 +47,7 @@ class Node:
 
 class ContainerCluster:
     def __init__(self, project, homes):
-        """homes: worker service -> coordinator service."""
+        """`homes` maps each worker's service name to the service name of its home coordinator."""
         self.parts = engine.containers(project)
         self.coordinators = {s: Node(s, c, 9100) for s, c in sorted(self.parts.items()) if s.startswith("coordinator-")}
         self.workers = {s: Node(s, c, 9000) for s, c in sorted(self.parts.items()) if s.startswith("worker-")}
@@ -65,22 +66,22 @@ class ContainerCluster:
         return self.up()[0]
 
     def wait_answering(self):
-        """Every node that is up says that it is ready, and the broker takes connections: what health checks ask. The time only guards against hanging."""
+        """Waits until every started node passes /readyz and the broker accepts connections."""
         def all_are():
-            assert all(part.is_running() for part in [self.broker, *(n.container for n in self.nodes() if n.is_up)]), "a container has ended"
+            assert all(part.is_running() for part in [self.broker, *(n.container for n in self.nodes() if n.is_up)]), "a container has exited"
             socket.create_connection((BROKER, 1883), 3.0).close()
             silent = [n.name for n in self.nodes() if n.is_up and n.api.get("/readyz", timeout=3.0).status != 200]
             if silent:
                 raise ValueError(f"not ready: {silent}")
             return True
-        wait_until(all_are, 300, "the cluster to answer")
+        wait_until(all_are, 300, "the cluster to respond")
 
-    # ---- what the cluster says of itself -------------------------------------------------------------------------------
+    # Queries of the cluster status
     def worker_states(self, at=None):
         return {w["id"]: w["status"] for w in (at or self.any()).api.get("workers?limit=1000").json["workers"]}
 
     def placements(self, at=None):
-        """group/pipeline -> (worker, status, epoch)."""
+        """Returns a map from "group/pipeline" to (worker, status, epoch)."""
         topology = (at or self.any()).api.get("topology").json
         return {f"{g['group_name']}/{p['name']}": (p["worker_id"], p["status"], p["epoch"]) for g in topology["groups"] for p in g["pipelines"]}
 
@@ -88,7 +89,8 @@ class ContainerCluster:
         return node.api.get("/raft/metrics").json
 
     def leader(self, among=None):
-        """The coordinator that all living ones, or all of these, name, and that calls itself leader; else None."""
+        """Returns the leader if all coordinators in `among` (default: all running ones) agree on it, including the
+        leader itself. Otherwise returns None."""
         said = {node.name: self.raft(node) for node in among or self.up()}
         named = {r["current_leader"] for r in said.values()}
         if len(named) != 1 or None in named:
@@ -97,7 +99,7 @@ class ContainerCluster:
         return leader if leader.is_up and leader.name in said and said[leader.name]["state"] == "Leader" else None
 
     def wait_leader(self, timeout=15.0, among=None):
-        return wait_until(lambda: self.leader(among), timeout, "one leader named by all")
+        return wait_until(lambda: self.leader(among), timeout, "all coordinators to agree on a leader")
 
     def followers(self):
         leader = self.wait_leader()
@@ -122,18 +124,19 @@ class ContainerCluster:
             return placements and all(status == "Running" and worker for worker, status, _ in placements.values())
         return wait_until(all_running, timeout, "every pipeline to run")
 
-    # ---- what is done to it --------------------------------------------------------------------------------------------
+    # Operations that change the cluster
     def post(self, api, path, body):
-        """A write as the contract asks clients to do it: repeated under one key while there is no leader."""
+        """Sends a POST request, and retries it with the same idempotency key while there is no leader."""
         headers = {"idempotency-key": f"e2e-{os.urandom(8).hex()}"}
 
         def attempt():
             answer = api.post(path, body, headers=headers)
             return answer if answer.status not in (421, 503) else None
-        return wait_until(attempt, 20, f"an answer to POST {path}", every=0.05)
+        return wait_until(attempt, 20, f"a response to POST {path}", every=0.05)
 
     def deploy(self, api, group, pipelines, topics, connector=True):
-        """One group of filters on `topics`, worker by worker: pipelines is name -> preferred worker. Returns input -> output."""
+        """Deploys a group with one filter pipeline per topic. `pipelines` maps each pipeline name to its preferred
+        worker. Returns a map from input topic to output topic."""
         if connector:
             answer = self.post(api, "connectors", {"name": "mq", "connector_type": "mqtt", "params": {"host": BROKER, "port": "1883"}})
             assert answer.status in (200, 201), answer
@@ -145,7 +148,7 @@ class ContainerCluster:
         return pairs
 
     def move(self, pipeline, worker):
-        """A planned move by the API, and its end."""
+        """Migrates a pipeline to `worker` and waits until it is running there."""
         if self.placements()[pipeline][0] != worker:
             answer = self.post(self.any().api, f"pipelines/{pipeline}/migrate", {"target_worker_id": worker})
             assert answer.status in (200, 202), answer
@@ -157,18 +160,20 @@ class ContainerCluster:
             (folder / f"{service}.log").write_text(container.logs())
 
     def restore(self):
-        """Starts whatever is down and waits until the cluster is whole; nothing is entered again."""
+        """Restarts stopped nodes and waits until the cluster has recovered. Does not redeploy anything."""
         for node in self.nodes():
             if not node.container.is_running() and (node.name in self.homes or node.name in self.homes.values()):
                 node.start()
-        self.wait_answering()            # what is said of a worker may be of the process before
+        # Check the nodes directly first, because a worker's status at the coordinator may predate its restart.
+        self.wait_answering()
         self.wait_leader(30)
         self.wait_ready([self.workers[n] for n in self.homes])
         self.wait_running()
 
 
 class Traffic:
-    """Numbered events through the broker and their count. `with Traffic(pairs, rate=100) as traffic:` then traffic.result."""
+    """Context manager that publishes numbered events at `rate` per second. After the block, `result` holds the
+    comparison of expected and received outputs."""
     number = 0
 
     def __init__(self, pairs, rate, qos=1, is_lasting=False):
@@ -192,7 +197,7 @@ class Traffic:
 
     def run_for(self, seconds):
         target = self.source.sent + int(seconds * self.rate)
-        wait_until(lambda: self.source.sent >= target, seconds * 2 + 10, "the stream to go on")
+        wait_until(lambda: self.source.sent >= target, seconds * 2 + 10, "more events to be published")
 
     def finish(self):
         self.source.stop()
@@ -205,7 +210,8 @@ class Traffic:
         return self.result
 
     def gap_ms(self, topics, since, until=None):
-        """The longest silence, as a subscriber sees it, of any of these outputs after `since` (monotonic): an upper bound of the outage."""
+        """Returns the longest interval between two outputs on any of `topics` after the monotonic time `since`. This is
+        an upper bound on the outage."""
         longest = 0.0
         for topic in topics:
             with self.sink._changed:
@@ -218,7 +224,7 @@ class Traffic:
 
 
 def exact_events(pairs, count, qos):
-    """Publishes `count` events at 500/s and waits for the outputs; returns the comparison."""
+    """Publishes `count` events in batches of 50, waits for the outputs and returns the result of compare()."""
     traffic = Traffic(pairs, 500, qos)
     for begin in range(0, count, 50):
         traffic.source.publish(min(50, count - begin))

@@ -1,4 +1,4 @@
-"""Every answer that a test gets is as the OpenAPI document of its API says."""
+"""Validates the HTTP responses that tests receive against the OpenAPI documents."""
 import functools
 import json
 import re
@@ -8,7 +8,8 @@ import jsonschema
 
 from .process import ROOT
 
-VARYING = b"0123456789abcdef"            # of numbers, times and ids: answers that differ in these alone are checked once
+# Characters of numbers, timestamps and ids. Responses that differ only in these characters are validated once.
+VARYING = b"0123456789abcdef"
 REFUSED = {"operationId": None, "responses": {"default": {"content": {"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}}}}}
 
 
@@ -17,7 +18,8 @@ class Contract:
         document = json.loads((ROOT / role / "api/openapi.json").read_text())
         self.resolver = jsonschema.RefResolver("", document)
         self.paths = [(re.compile(re.sub(r"\{\w+\}", "[^/]+", path.replace(".", r"\."))), operations)
-                      for path, operations in sorted(document["paths"].items(), key=lambda item: item[0].count("{"))]        # a literal path wins
+                      # Literal paths take precedence over paths with parameters.
+                      for path, operations in sorted(document["paths"].items(), key=lambda item: item[0].count("{"))]
         self.checked = set()
 
     @functools.lru_cache(maxsize=1000)
@@ -25,18 +27,18 @@ class Contract:
         return next((operations[method] for pattern, operations in self.paths if method in operations and pattern.fullmatch(path)), REFUSED)
 
     def problem(self, method, path, answer):
-        """What is wrong with the answer, or None."""
+        """Returns a description of how the response violates the schema, or None if it is valid."""
         operation = self.operation(method.replace("HEAD", "GET").lower(), path)
         media_type = answer.headers.get("content-type", "").split(";")[0]
         shape = (operation["operationId"], answer.status, media_type, hash(answer.body.translate(None, VARYING)))
         if shape in self.checked:
             return None
-        response = operation["responses"].get(str(answer.status), operation["responses"]["default"])
-        if "$ref" in response:
-            response = self.resolver.resolve(response["$ref"])[1]
-        content = response.get("content", {media_type: {}})
+        spec = operation["responses"].get(str(answer.status), operation["responses"]["default"])
+        if "$ref" in spec:
+            spec = self.resolver.resolve(spec["$ref"])[1]
+        content = spec.get("content", {media_type: {}})
         if media_type not in content and "*/*" not in content:
-            return f"it is {media_type or 'nothing'}, not {' or '.join(content)}"
+            return f"the content type is {media_type or 'missing'}, expected {' or '.join(content)}"
         if media_type == "application/json" and answer.body:
             validator = jsonschema.Draft202012Validator(content[media_type].get("schema", True), resolver=self.resolver)
             error = jsonschema.exceptions.best_match(validator.iter_errors(answer.json))
@@ -52,7 +54,7 @@ contract = functools.lru_cache(maxsize=None)(Contract)
 def check(method, path, answer):
     path = urllib.parse.unquote(path.split("?")[0])
     if "x-perun-node" not in answer.headers or method == "OPTIONS" or path.startswith("/internal/"):
-        return                           # what is not perun's, or not public
+        return  # The response is not part of perun's public API.
     role = "coordinator" if "x-perun-leader" in answer.headers else "worker"
     problem = contract(role).problem(method, path, answer)
-    assert not problem, f"{method} {path}: the answer {answer.status} is not as {role}/api/openapi.json has it: {problem} (docs/openapi.yaml)"
+    assert not problem, f"{method} {path}: response {answer.status} does not match {role}/api/openapi.json: {problem} (see docs/openapi.yaml)"

@@ -1,4 +1,5 @@
-"""The Docker engine over its socket, with the standard library alone: no client version to match, no command line to parse."""
+"""A minimal client for the Docker Engine API. It uses only the standard library, so tests do not depend on the version
+or output format of the Docker CLI."""
 import http.client
 import json
 import os
@@ -19,11 +20,11 @@ class _UnixConnection(http.client.HTTPConnection):
 
 
 class EngineError(Exception):
-    """The engine refused: status and its own words."""
+    """A Docker API request or a helper container failed."""
 
 
 def call(method, path, body=None, timeout=60.0, **query):
-    """One request; parsed JSON, bytes where the answer is none, None for an empty one."""
+    """Sends a request. Returns the parsed JSON response (None if empty), or bytes if the response is not JSON."""
     connection = _UnixConnection("engine", timeout=timeout)
     given = {k: json.dumps(v) if isinstance(v, (dict, list)) else str(v) for k, v in query.items()}
     target = path + ("?" + urllib.parse.urlencode(given) if given else "")
@@ -41,7 +42,7 @@ def call(method, path, body=None, timeout=60.0, **query):
 
 
 def _stream(path, **query):
-    """The frames of an answer that goes on, as they come: bytes of output, until the engine ends it."""
+    """Yields the payload of each frame of a streaming response until Docker closes the stream."""
     connection = _UnixConnection("engine", timeout=None)
     try:
         connection.request("GET", path + "?" + urllib.parse.urlencode(query))
@@ -55,7 +56,8 @@ def _stream(path, **query):
 
 
 def _unframe(raw):
-    """Output of a container without a terminal comes in frames: a byte for the stream, three of nothing, four of length."""
+    """Decodes Docker's multiplexed output. Each frame header has a 1-byte stream id, 3 bytes of padding and a 4-byte
+    length."""
     lines, at = [], 0
     while at + 8 <= len(raw):
         length = struct.unpack(">I", raw[at + 4:at + 8])[0]
@@ -65,7 +67,7 @@ def _unframe(raw):
 
 
 class Container:
-    """One container of a compose project, by the name of its service."""
+    """The container of one service in a Compose project."""
 
     def __init__(self, service, container_id):
         self.service = service
@@ -87,12 +89,12 @@ class Container:
         call("POST", f"/containers/{self.id}/start")
 
     def stop(self, grace_s=10):
-        """SIGTERM, and SIGKILL after the grace; returns the exit code."""
+        """Sends SIGTERM, then SIGKILL after grace_s seconds. Returns the exit code."""
         call("POST", f"/containers/{self.id}/stop", t=grace_s)
         return self.exit_code()
 
     def wait(self, timeout=60.0):
-        """Waits until it does not run; returns the exit code."""
+        """Waits until the container has stopped and returns its exit code."""
         return call("POST", f"/containers/{self.id}/wait", timeout=timeout, condition="not-running")["StatusCode"]
 
     def pause(self):
@@ -105,11 +107,11 @@ class Container:
         return _unframe(call("GET", f"/containers/{self.id}/logs", stdout=1, stderr=1, tail=tail))
 
     def follow(self, since_ns):
-        """Output from this wall time on, piece by piece, until the container ends."""
+        """Yields chunks of output from the wall-clock time since_ns until the container exits."""
         return _stream(f"/containers/{self.id}/logs", stdout=1, stderr=1, follow=1, since=f"{since_ns // 10**9}.{since_ns % 10**9:09}")
 
     def address(self):
-        """Its address in the network of its project."""
+        """Returns the container's IP address in the project network."""
         return next(iter(self.inspect()["NetworkSettings"]["Networks"].values()))["IPAddress"]
 
     def volumes(self):
@@ -119,12 +121,12 @@ class Container:
         call("DELETE", f"/containers/{self.id}", force=1)
 
     def run(self, *argv):
-        """Runs a command inside, where no network is needed to get to it; returns its standard output."""
+        """Runs a command in the container and returns its standard output. Also works during a network partition."""
         made = call("POST", f"/containers/{self.id}/exec", {"AttachStdout": True, "Cmd": list(argv)})
         return _unframe(call("POST", f"/exec/{made['Id']}/start", {"Detach": False, "Tty": False}))
 
     def disconnect(self):
-        """Takes the container out of its network; returns what connect() needs to put it back as it was."""
+        """Disconnects the container from its network. Pass the return value to connect() to reconnect it."""
         name, settings = next(iter(self.inspect()["NetworkSettings"]["Networks"].items()))
         call("POST", f"/networks/{settings['NetworkID']}/disconnect", {"Container": self.id, "Force": True})
         return {"network": settings["NetworkID"], "name": name, "address": settings["IPAddress"]}
@@ -135,7 +137,8 @@ class Container:
 
 
 def helper(project, image, argv, **host_config):
-    """A container beside the project's: started, to be removed by who asked for it. It bears the mark that cleanup looks for."""
+    """Starts a helper container, which the caller must remove. The container is labeled so that the project cleanup
+    finds it."""
     body = {"Image": image, "Entrypoint": argv[:1], "Cmd": argv[1:], "User": "0:0", "Labels": {HELPER_LABEL: project},
             "HostConfig": {"NetworkMode": "none", "CapDrop": ["ALL"], "ReadonlyRootfs": True, "Tmpfs": {"/run": ""}, **host_config}}
     made = Container("helper", call("POST", "/containers/create", body)["Id"])
@@ -148,18 +151,18 @@ def helper(project, image, argv, **host_config):
 
 
 def run_helper(project, image, argv, **host_config):
-    """Runs a command to its end beside the project; returns its output."""
+    """Runs a command in a helper container, waits for it to finish and returns its output."""
     made = helper(project, image, argv, **host_config)
     try:
         code, said = made.wait(), made.logs()
     finally:
         made.remove()
     if code != 0:
-        raise EngineError(f"{argv[:3]} ended with {code}: {said[-500:]}")
+        raise EngineError(f"{argv[:3]} exited with status {code}: {said[-500:]}")
     return said
 
 
 def containers(project):
-    """service -> Container, of everything that the compose project has, running or not."""
+    """Returns a map from service name to Container for the Compose project, including stopped containers."""
     found = call("GET", "/containers/json", all=1, filters={"label": [f"com.docker.compose.project={project}"]})
     return {c["Labels"]["com.docker.compose.service"]: Container(c["Labels"]["com.docker.compose.service"], c["Id"]) for c in found}

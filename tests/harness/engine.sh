@@ -1,22 +1,27 @@
-# For suites on containers, to be sourced: an engine that answers, the compose command, and what a project leaves.
-# Needs: root, suite (its name), results (its folder). Sets: project, compose (the command). Skips the suite where there is no engine.
-# PERUN_COMPOSE: v2 (got by docker/compose-v2.sh where the machine has none), v1 (docker-compose 1.29), or other: the one of them that is not
-# taken without this. Without it: what the machine has, v2 first.
-# PERUN_DOCKERD_FLAGS: for an engine that has to be started here.
-checkout=$(printf %s "$root" | cksum | cut -d ' ' -f 1)      # another one may run the same suites on this engine: projects and images are each one's own
+# Shell functions that find Docker and Compose and clean up after a container suite. Source this file.
+# The caller must set `root`, `suite` (the suite name) and `results` (the output directory). This file sets `project`.
+# find_engine sets `compose` to the Compose command, or skips the suite if Docker is not available.
+# PERUN_COMPOSE selects the Compose version. The default is v2 if it is installed, otherwise v1.
+#   v2     Compose v2, obtained by docker/compose-v2.sh if it is not installed
+#   v1     docker-compose 1.29
+#   other  the version that is not the default
+# PERUN_DOCKERD_FLAGS is passed to dockerd if this script has to start the daemon.
+# Project names and image tags include a hash of the checkout path, so that several checkouts can share a Docker daemon.
+checkout=$(printf %s "$root" | cksum | cut -d ' ' -f 1)
 project=${PERUN_E2E_PROJECT:-perun-$suite${TOPOLOGY:+-$TOPOLOGY}-$checkout}
 export PERUN_IMAGE_TAG=${PERUN_IMAGE_TAG:-$checkout}
 started_engine=""
-engine_answers() { timeout 20 docker info >/dev/null 2>&1; }
-start_engine() {                      # an installed engine that nobody started: started here, and stopped at the end
+engine_is_up() { timeout 20 docker info >/dev/null 2>&1; }
+start_engine() {  # Starts a local dockerd, which stop_engine stops again.
     case ${DOCKER_HOST:-unix://} in unix://*) ;; *) return 1 ;; esac
     [ "$(id -u)" = 0 ] && command -v dockerd >/dev/null || return 1
-    # One that runs keeps its pid file, and a second one refuses to start: a socket that is left over does no harm.
+    # This is safe even if a socket already exists. The pid file of a running daemon prevents a second daemon from
+    # starting.
     dockerd ${DOCKER_HOST:+-H "$DOCKER_HOST"} ${PERUN_DOCKERD_FLAGS:-} >"$results/dockerd.log" 2>&1 &
     started_engine=$!
     for _ in $(seq 60); do
         kill -0 "$started_engine" 2>/dev/null || break
-        engine_answers && { echo "started an engine, to be stopped at the end"; return 0; }
+        engine_is_up && { echo "started dockerd; it will be stopped when the suite ends"; return 0; }
         sleep 0.5
     done
     tail -n 3 "$results/dockerd.log"
@@ -35,27 +40,29 @@ find_compose() {
     if [ "$wanted" = other ]; then has_v2 && wanted=v1 || wanted=v2
     elif [ -z "$wanted" ] && has_v2; then wanted=v2; fi
     case $wanted in
-        "") command -v docker-compose >/dev/null || skip "neither docker compose nor docker-compose here"; compose="docker-compose" ;;
-        v1) has_v1 || skip "no docker-compose 1.29 here"; compose="docker-compose" ;;
+        "") command -v docker-compose >/dev/null || skip "neither docker compose nor docker-compose is installed"; compose="docker-compose" ;;
+        v1) has_v1 || skip "docker-compose 1.29 is not installed"; compose="docker-compose" ;;
         v2) compose="docker compose"
             if ! has_v2; then
                 folder=$("$root/docker/compose-v2.sh" 2>"$results/compose-v2.log") || skip "$(tail -n 1 "$results/compose-v2.log")"
                 export DOCKER_CONFIG=$folder
             fi ;;
-        *) echo "PERUN_COMPOSE is v1, v2 or other" >&2; exit 2 ;;
+        *) echo "PERUN_COMPOSE must be v1, v2 or other" >&2; exit 2 ;;
     esac
 }
 find_engine() {
-    command -v docker >/dev/null || skip "no docker command here"
-    engine_answers || start_engine || skip "no Docker engine answers"
+    command -v docker >/dev/null || skip "docker is not installed"
+    engine_is_up || start_engine || skip "the Docker daemon is not available"
     find_compose
 }
-sweep() {                             # all of it: down knows neither what another file started nor, in Compose v2, profiles that it is not told of
+# Removes all resources of a project. `compose down` misses services from other Compose files and, in v2, from inactive
+# profiles.
+sweep() {
     docker ps -aq --filter "label=com.docker.compose.project=$1" | xargs -r docker rm -fv >/dev/null 2>&1 || true
     docker network ls -q --filter "label=com.docker.compose.project=$1" | xargs -r docker network rm >/dev/null 2>&1 || true
     docker volume ls -q --filter "label=com.docker.compose.project=$1" | xargs -r docker volume rm >/dev/null 2>&1 || true
 }
-left_over() {                         # what bears the mark of this project, of every kind
+left_over() {  # Lists the remaining containers, networks and volumes of a project.
     docker ps -aq --filter "label=com.docker.compose.project=$1"
     docker ps -aq --filter "name=^$1-driver$"
     docker ps -aq --filter "label=perun.helper-of=$1"

@@ -1,18 +1,18 @@
-"""Around every test: it ends in time, and no child may have said what a sanitizer or a broken invariant says. Imported by the conftest
-files."""
+"""pytest hooks that fail a test if it times out, or if a child process reports a sanitizer error or a broken invariant.
+Imported by the conftest files."""
 import signal
 
 import pytest
 
 from .process import WaitTimeout, broken
 
-TEST_SECONDS_MAX = 600                   # with all its fixtures; whatever it waits for then, the failure shows the line
+TEST_SECONDS_MAX = 600  # Time limit for one test, including its fixtures.
 
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_protocol(item):
     def on_alarm(*_):
-        raise WaitTimeout(f"{item.nodeid} still runs after {TEST_SECONDS_MAX} s")
+        raise WaitTimeout(f"{item.nodeid} timed out after {TEST_SECONDS_MAX} s")
     before = signal.signal(signal.SIGALRM, on_alarm)
     signal.alarm(TEST_SECONDS_MAX)
     yield

@@ -1,4 +1,4 @@
-"""A small HTTP client on the standard library: one kept connection per thread and server, answers with parsed JSON."""
+"""A small HTTP client for the perun APIs. Keeps one persistent connection per thread and server."""
 import gzip
 import http.client
 import json
@@ -9,7 +9,8 @@ import urllib.parse
 
 from .process import PATIENCE_S, WaitTimeout, wait_until
 
-# Writes that wait for their effect as long as the API does by itself, or as long as it can: a few seconds, which a busy machine may need.
+# Matches write requests for which the server waits until the change takes effect, with the default or a near-maximum
+# timeout. That timeout is only a few seconds and can expire on a busy machine.
 WAITS = re.compile(r"(pipeline-groups(/[^/?]+(/rollback)?)?|(?P<worker>workers/[^/?]+)/drain)(\?wait=[89])?")
 WAIT_S_MIN = 5
 
@@ -25,7 +26,8 @@ class Answer:
         return json.loads(gzip.decompress(self.body) if self.headers.get("content-encoding") == "gzip" else self.body)
 
     def taken(self):
-        """True, or the refusal as an error, so that a wait in vain shows it."""
+        """Returns True for status 200 or 201. Otherwise raises ValueError, so that wait_until() retries and shows the
+        response on timeout."""
         if self.status not in (200, 201):
             raise ValueError(self)
         return True
@@ -39,8 +41,8 @@ def _is_deploying(group):
 
 
 class Api:
-    """One coordinator or worker. Paths beginning with / are taken as they are; `prefix` stands in front of others."""
-    on_answer = None                     # called with method, path and answer: tests/api checks each
+    """Client for one coordinator or worker. `prefix` is prepended to paths that do not start with a slash."""
+    on_answer = None  # Optional callback(method, path, response). tests/api uses it to validate every response.
 
     def __init__(self, url, key=None, prefix="/api/v1/cluster/"):
         parts = urllib.parse.urlsplit(url)
@@ -96,8 +98,8 @@ class Api:
         return self._write("PUT", path, body, **kw)
 
     def _write(self, method, path, body, **kw):
-        """Where the coordinator has waited all its time in vain, this waits on as long as tests do, and answers what it would have. Who wants to
-        see what is under way asks for a short ?wait."""
+        """Sends a write request. If the coordinator's wait times out, polls until the change takes effect and returns
+        an equivalent response. To observe a change in progress, pass a short ?wait."""
         began, waits = time.monotonic(), WAITS.fullmatch(path)
         answer = self.request(method, path, body, **kw)
         if not waits or answer.status >= 300 or time.monotonic() - began < WAIT_S_MIN:

@@ -1,12 +1,14 @@
 #!/usr/bin/env python3
-"""Changes of the network inside the network namespace that this program runs in: cuts by nft, delays by a packet queue.
+"""Injects network faults in the current network namespace. Uses nftables to drop packets and NFQUEUE to delay them.
 
-usage: link.py apply RULES           loads nft text; prints the monotonic ns at which it was in force
-       link.py counters              prints what the cuts have dropped so far, as JSON
-       link.py heal                  the same, and deletes the table of cuts
+usage: link.py apply RULES   load nft rules and print the monotonic time (ns) at which they took effect
+       link.py counters      print the counts of dropped packets as JSON
+       link.py heal          print the counts and remove all drop rules
        link.py delay PORT[,PORT..] MS JITTER_MS
-                                     holds every TCP packet from or to these ports on its way in, until SIGTERM; prints `delaying`, then `delayed N`
-A delay by queue needs no kernel module for traffic control; packets pass undelayed as soon as this program is gone."""
+                             delay incoming TCP packets from or to these ports until SIGTERM;
+                             prints `delaying` when active and `delayed N` on exit
+
+NFQUEUE works without the kernel's traffic control modules. Packets are no longer delayed once this program exits."""
 import collections
 import ctypes
 import json
@@ -24,9 +26,9 @@ COUNTERS = ("dropped", "syns")
 QUEUE = 77
 QUEUE_PACKETS_MAX = 65536
 NETLINK_NETFILTER, SUBSYSTEM_QUEUE = 12, 3
-PACKET, VERDICT, CONFIG = 0, 1, 2        # kinds of message
+PACKET, VERDICT, CONFIG = 0, 1, 2  # nfnetlink_queue message types.
 CONFIG_COMMAND, CONFIG_PARAMS, CONFIG_QUEUE_MAX = 1, 2, 3
-PACKET_HEADER, VERDICT_HEADER = 1, 2     # attributes
+PACKET_HEADER, VERDICT_HEADER = 1, 2  # nfnetlink_queue attribute types.
 BIND, COPY_META, ACCEPT = 1, 1, 1
 REQUEST = 1
 
@@ -38,7 +40,7 @@ def nft(text):
 
 
 def base():
-    """The empty table; adding it again changes nothing."""
+    """Returns an idempotent nft script that creates the table, chains and counters."""
     return (f"add table {TABLE}\nadd chain {TABLE} out {{ type filter hook output priority 0 ; policy accept ; }}\n"
             f"add chain {TABLE} in {{ type filter hook input priority 0 ; policy accept ; }}\n"
             + "".join(f"add counter {TABLE} {name}\n" for name in COUNTERS))
@@ -50,7 +52,7 @@ def apply(rules):
 
 
 def counters():
-    """name -> packets; all zero where there is no table."""
+    """Returns the packet count of each counter by name. All counts are zero if the table does not exist."""
     listed = subprocess.run(["nft", "-j", "list", "counters", "table", *TABLE.split()], text=True, capture_output=True, check=False)
     if listed.returncode != 0:
         return dict.fromkeys(COUNTERS, 0)
@@ -59,13 +61,13 @@ def counters():
 
 
 def heal():
-    """Lifts every cut; what had been dropped."""
+    """Removes all drop rules and returns the final packet counts."""
     found = counters()
     nft(f"add table {TABLE}\ndelete table {TABLE}\n")
     return found
 
 
-# ---- delay: linux/netfilter/nfnetlink_queue.h ----------------------------------------------------------------------------
+# Packet delay. The netlink protocol is defined in linux/netfilter/nfnetlink_queue.h.
 def attribute(kind, content):
     padded = content + b"\0" * (-len(content) % 4)
     return struct.pack("=HH", 4 + len(content), kind) + padded
@@ -77,7 +79,7 @@ def message(kind, *attributes):
 
 
 def packet_ids(raw):
-    """The ids of the packets that a datagram of the queue announces."""
+    """Yields the ids of the queued packets that a netlink datagram reports."""
     at = 0
     while at + 16 <= len(raw):
         length, kind = struct.unpack_from("=IH", raw, at)
@@ -92,13 +94,13 @@ def packet_ids(raw):
 
 
 class Delay:
-    """Packets wait in the kernel; their ids wait here. Order is kept: jitter never lets one overtake another."""
+    """Keeps packets in the kernel queue until their delay has passed. Jitter never reorders packets."""
 
     def __init__(self, delay_ms, jitter_ms):
         self.delay_ms, self.jitter_ms = delay_ms, jitter_ms
-        self.waiting = collections.deque()               # (due, id)
+        self.waiting = collections.deque()  # (release time, packet id)
         self.count = 0
-        self.is_over = False
+        self.is_stopping = False
         self.socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER)
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 22)
         self.socket.bind((0, 0))
@@ -118,17 +120,17 @@ class Delay:
             self.socket.send(message(VERDICT, attribute(VERDICT_HEADER, struct.pack("!II", ACCEPT, number))))
 
     def run(self):
-        while not self.is_over:
+        while not self.is_stopping:
             pause = max(0.0, self.waiting[0][0] - time.monotonic()) if self.waiting else 0.2
             if select.select([self.socket], [], [], pause)[0]:
                 try:
                     self.hold(packet_ids(self.socket.recv(1 << 16)), time.monotonic())
                 except OSError:
-                    pass                                 # the buffer ran over: what did not fit was let through
+                    pass  # The netlink receive buffer overflowed. Continue with the next datagram.
             self.release(time.monotonic())
 
     def drain(self):
-        """Lets everything through at once: for the end, when no rule sends packets here any more."""
+        """Releases all queued packets. Call this after removing the NFQUEUE rules."""
         while select.select([self.socket], [], [], 0)[0]:
             self.hold(packet_ids(self.socket.recv(1 << 16)), 0)
         self.release(float("inf"))
@@ -146,7 +148,7 @@ def delay(ports, delay_ms, jitter_ms):
     line = Delay(delay_ms, jitter_ms)
 
     def end(*_):
-        line.is_over = True
+        line.is_stopping = True
     signal.signal(signal.SIGTERM, end)
     for rule in queue_rules(ports):
         subprocess.run(["iptables", "-w", "-I", *rule], check=True)

@@ -1,4 +1,4 @@
-"""Numbered events in, numbered events out, counted exactly: the ledger every end-to-end test compares with ==."""
+"""Publishes numbered events and records the outputs, so that tests can detect every lost or duplicated event."""
 import bisect
 import json
 import threading
@@ -10,13 +10,14 @@ from .broker import LOGINS, kind
 from .process import wait_until
 
 
-INFLIGHT_MAX = 1000                      # published and not acknowledged
-WINDOW = 200                             # of those, sent: paho goes through all of them at each acknowledgement
-SILENT_S = 20.0                          # nothing at all for so long: it hangs. A busy machine is slow, but goes on
+INFLIGHT_MAX = 1000  # Maximum number of unacknowledged messages, including those queued in Paho.
+WINDOW = 200  # Paho's in-flight window. It is small because Paho scans the whole window on every ack.
+SILENT_S = 20.0  # A wait fails after this long without progress. A busy machine is slow but still makes progress.
 
 
 def _wait_while_it_goes_on(changed, is_done, progress, silent_s):
-    """Waits on the condition `changed`, which is held, until is_done(); False when progress() has been the same for silent_s."""
+    """Waits until is_done() is true. Returns False if progress() does not change for silent_s seconds. The caller must
+    hold the lock of the condition variable `changed`."""
     while not is_done():
         before = progress()
         if not changed.wait_for(lambda: progress() != before or is_done(), silent_s):
@@ -27,16 +28,18 @@ def _wait_while_it_goes_on(changed, is_done, progress, silent_s):
 def new_client(client_id, clean=True):
     version = [mqtt.CallbackAPIVersion.VERSION1] if hasattr(mqtt, "CallbackAPIVersion") else []
     client = mqtt.Client(*version, client_id=client_id, clean_session=clean)
-    client.reconnect_delay_set(max_delay=1)      # else who was away for long comes back as long after its broker
+    # Cap the backoff, so that clients reconnect promptly after a long broker outage.
+    client.reconnect_delay_set(max_delay=1)
     if kind() in LOGINS:
         client.username_pw_set(**LOGINS[kind()])
     return client
 
 
 class Sink:
-    """Subscribes to output topics and records every sequence number with its time of arrival.
+    """Subscribes to output topics and records the arrival times of each sequence number.
 
-    One that is to outlive a restart of its broker needs clean=False: else what is published before it has subscribed again is not for it."""
+    Pass clean=False if the test restarts the broker. Otherwise, the sink misses outputs published before it
+    resubscribes."""
 
     def __init__(self, port, topics, qos=1, client_id="test-sink", host="127.0.0.1", clean=True):
         self.arrivals = {}                   # topic -> {seq: [monotonic times]}
@@ -71,13 +74,13 @@ class Sink:
             return set(self.arrivals.get(topic, {}))
 
     def wait_distinct(self, count, silent_s=SILENT_S, topic=None):
-        """Waits until `count` different events have arrived, as long as anything arrives; returns whether they have."""
+        """Waits until `count` distinct events have arrived. Returns False if nothing arrives for silent_s seconds."""
         with self._changed:
             return _wait_while_it_goes_on(self._changed, lambda: sum(len(s) for t, s in self.arrivals.items() if topic in (None, t)) >= count, lambda: self.count,
                                           silent_s)
 
     def wait_quiet(self, quiet_s=0.3, timeout=20.0):
-        """Waits until nothing has arrived for quiet_s: proof that nothing more comes needs a bound in time."""
+        """Waits until no message has arrived for quiet_s seconds. Returns False on timeout."""
         deadline = time.monotonic() + timeout
         with self._changed:
             while time.monotonic() < deadline:
@@ -88,23 +91,25 @@ class Sink:
         return False
 
     def wait_acknowledged(self):
-        """The broker knows what has arrived: it has read our acknowledgements if it answers what was sent behind them. The first answer tells that
-        they are sent."""
+        """Waits until the broker has processed the acks of all received messages. This takes two SUBSCRIBE round trips.
+        The first ensures that the acks were sent, and the second that the broker has read them."""
         for _ in range(2):
             self._subscribed.clear()
             self.client.subscribe([(topic, self._qos) for topic in self._topics])
             assert self._subscribed.wait(30), "the sink's subscription was not acknowledged"
 
     def first_sent_after(self, topic, source, moment):
-        """Time of the first arrival on `topic` of an event published after `moment`: it cannot come from a worker that died then."""
-        first = bisect.bisect_right(source.sent_at, moment)      # asked often: looking through all arrivals would keep the source from publishing
+        """Returns the first arrival time on `topic` of an event published after `moment`, or None. Such an output
+        cannot come from a worker that was killed at `moment`."""
+        # Tests poll this method, and scanning all arrivals would starve the publisher thread.
+        first = bisect.bisect_right(source.sent_at, moment)
         with self._changed:
             arrived = self.arrivals.get(topic, {})
             times = [t for seq in range(first, source.sent) for t in arrived.get(seq, ())]
         return min(times) if times else None
 
     def first_after(self, topic, moment):
-        """Time of the first arrival on `topic` after `moment` (monotonic), or None."""
+        """Returns the first arrival time on `topic` after the monotonic time `moment`, or None."""
         with self._changed:
             times = [t for arrived in self.arrivals.get(topic, {}).values() for t in arrived if t > moment]
         return min(times) if times else None
@@ -115,16 +120,18 @@ class Sink:
 
 
 class Source:
-    """Publishes numbered SensorReading events on topics in turn; every second event of a topic is hot (temperature > 50).
+    """Publishes numbered SensorReading events round-robin to `topics`. Every second event on a topic is hot
+    (temperature > 50).
 
-    `published[topic]` holds (seq, is_hot) of what was handed to the broker; close() returns when all is acknowledged."""
+    `published[topic]` lists (seq, is_hot) for each published event. close() waits until the broker has acknowledged all
+    events."""
 
     def __init__(self, port, topics, qos=1, client_id="test-source", host="127.0.0.1"):
         self.topics = topics
         self.qos = qos
         self.published = {t: [] for t in topics}
         self.sent = 0
-        self.sent_at = []                    # by sequence number, monotonic
+        self.sent_at = []  # Monotonic publish times, indexed by sequence number.
         self._acked = 0
         self._changed = threading.Condition()
         self._connected = threading.Semaphore(0)
@@ -140,7 +147,8 @@ class Source:
         self.wait_connected()
 
     def wait_connected(self):
-        """For its next connection. paho says is_connected() until it tries again, and what is published meanwhile is overtaken by what comes next."""
+        """Waits for the next successful connection. Paho's is_connected() is not suitable, because it stays true until
+        Paho tries to reconnect. Messages published during that time can be reordered."""
         assert self._connected.acquire(timeout=30), "the source did not connect"
 
     def _on_publish(self, *_):
@@ -151,7 +159,8 @@ class Source:
     def publish_one(self):
         seq = self.sent
         topic = self.topics[seq % len(self.topics)]
-        is_hot = (seq // len(self.topics) + seq % len(self.topics)) % 2 == 0     # neighbouring topics alternate: 500 events, 250 hot
+        # Adjacent topics start in opposite phases, so that 500 events contain 250 hot ones.
+        is_hot = (seq // len(self.topics) + seq % len(self.topics)) % 2 == 0
         payload = json.dumps({"event_type": "SensorReading", "seq": seq, "sensor": f"s{seq % 97}", "temperature": 75.5 if is_hot else 20.5})
         self.published[topic].append((seq, is_hot))
         self.sent_at.append(time.monotonic())
@@ -167,7 +176,8 @@ class Source:
         return self.sent - self._acked < INFLIGHT_MAX
 
     def start(self, rate):
-        """Publishes `rate` events a second in a thread until stop(), fewer where the machine is too busy: what queues in paho makes it slower still."""
+        """Publishes `rate` events per second from a thread until stop() is called. Slows down if acks lag behind,
+        because a long queue makes Paho even slower."""
         def run():
             began, sent = time.monotonic(), 0
             while not self._stop.wait(0.005):
@@ -190,7 +200,7 @@ class Source:
     def wait_acked(self, silent_s=SILENT_S):
         with self._changed:
             is_acked = _wait_while_it_goes_on(self._changed, lambda: self._acked >= self.sent, lambda: self._acked, silent_s)
-            assert is_acked, f"the broker acknowledged {self._acked} of {self.sent}, and nothing more for {silent_s} s"
+            assert is_acked, f"the broker acknowledged only {self._acked} of {self.sent} messages and then stalled for {silent_s} s"
 
     def expected(self, topic):
         return {seq for seq, is_hot in self.published[topic] if is_hot}
@@ -204,7 +214,8 @@ class Source:
 
 
 def compare(source, sink, pairs):
-    """pairs: input topic -> output topic. Returns published, expected, received, lost and doubled, exactly."""
+    """Compares the received outputs with the expected ones. `pairs` maps input topics to output topics. Returns the
+    counts, and lists of the lost, duplicated and unexpected sequence numbers."""
     lost, doubled, expected, received, foreign = [], [], 0, 0, []
     for topic_in, topic_out in pairs.items():
         wanted = source.expected(topic_in)

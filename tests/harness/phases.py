@@ -1,4 +1,4 @@
-"""A suite of phases that build on each other: each passes, fails or is skipped with its figures, and the report says so in four formats."""
+"""Runs a suite of sequential test phases. Reports the results as console text, JSON, JUnit XML and Markdown."""
 import json
 import pathlib
 import time
@@ -7,10 +7,11 @@ import xml.sax.saxutils as xml
 
 
 class Skip(Exception):
-    """The phase cannot be asked here; the text says why. Counted as skipped, never as passed."""
+    """Raised with a reason if a phase cannot run in this environment. The phase counts as skipped."""
 
 
-MARKS = ("slow", "destructive")          # longer than a short run affords; kills or cuts off what is there
+# A slow phase takes too long for a short run. A destructive phase kills or disconnects containers.
+MARKS = ("slow", "destructive")
 
 
 class Phase:
@@ -21,7 +22,7 @@ class Phase:
 
 
 class Note:
-    """What a phase says while it runs: lines, figures, and exact comparisons."""
+    """Records the log lines, measurements and checks of a running phase."""
 
     def __init__(self, phase):
         self.phase = phase
@@ -39,11 +40,12 @@ class Note:
         self.say(f"{what}: {got}")
 
     def exact(self, what, result, doubled_max=0):
-        """received/expected with ==; more than once only within doubled_max (what a killed worker had in flight, QoS 1)."""
+        """Asserts that exactly the expected outputs arrived. A limited number of duplicates can be allowed, because QoS
+        1 redelivers the in-flight messages of a killed worker."""
         received = result["expected"] - len(result["lost"])
-        line = f"{what}: {received}/{result['expected']} of {result['published']} published, doubled {len(result['doubled'])}"
+        line = f"{what}: {received}/{result['expected']} of {result['published']} published, duplicates {len(result['doubled'])}"
         assert received == result["expected"], f"{line}; lost {result['lost'][:10]}"
-        assert result["foreign"] == [], f"{line}; not asked for {result['foreign'][:10]}"
+        assert result["foreign"] == [], f"{line}; unexpected {result['foreign'][:10]}"
         assert len(result["doubled"]) <= doubled_max, f"{line}; at most {doubled_max} allowed"
         self.say(line)
 
@@ -62,11 +64,12 @@ class Suite:
         return register
 
     def run(self, only=(), skip_marks=()):
-        """Runs phase 0 and those asked for. A failed phase 0 ends it: nothing below it means anything then."""
+        """Runs phase 0 and the selected phases. Stops if phase 0 does not pass, because all other phases depend on
+        it."""
         began = time.monotonic()
         unknown = sorted(set(only) - {p.number for p in self.phases})
         if unknown:
-            raise SystemExit(f"{self.name} has no phase {unknown[0]}; it has 0 to {self.phases[-1].number}")
+            raise SystemExit(f"{self.name} has no phase {unknown[0]}; valid phases are 0 to {self.phases[-1].number}")
         for phase in self.phases:
             if phase.number != 0 and only and phase.number not in only:
                 continue
@@ -80,7 +83,7 @@ class Suite:
         return not any(p.state == "FAIL" for p in self.phases)
 
     def run_next(self):
-        """Runs the phase that was registered last: for suites that decide as they go."""
+        """Runs the most recently registered phase. Used by suites that add phases while running."""
         self._run_one(self.phases[-1])
 
     def _run_one(self, phase):
@@ -91,13 +94,13 @@ class Suite:
             phase.state = "PASS"
         except Skip as why:
             phase.state, phase.problem = "SKIP", str(why)
-        except Exception as problem:                       # whatever goes wrong is the result of this phase, and the others still run
+        except Exception as problem:  # An exception fails only this phase. The remaining phases still run.
             phase.state, phase.problem = "FAIL", f"{type(problem).__name__}: {problem}"
             phase.notes.append(traceback.format_exc())
         phase.seconds = time.monotonic() - began
         print(f"{phase.state}  phase {phase.number}: {phase.title}  {phase.seconds:.1f} s" + (f"  ({phase.problem})" if phase.problem else ""), flush=True)
 
-    # ---- the report ----------------------------------------------------------------------------------------------------
+    # Report generation
     def count(self, state):
         return sum(p.state == state for p in self.phases)
 

@@ -1,5 +1,7 @@
-/* Loaded in front of a process (LD_PRELOAD): SYNCED is a folder in which a file for each inode says how much of it was on the disk when the last sync
- * ended, so a test can take the rest away. BOOT_ID names the file that is read instead of the kernel's id of this start. */
+/* LD_PRELOAD library for simulating a power failure.
+ *
+ * After each sync, the library records the synced file size in $SYNCED/<inode>, so that a test can truncate the
+ * unsynced data. Reads of the kernel's boot id are redirected to the file named by BOOT_ID. */
 #include <dlfcn.h>
 #include <stdbool.h>
 #include <stdio.h>
@@ -9,53 +11,54 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-static void path_of(const struct stat *info, char path[4096])
+static void record_path(const struct stat *info, char path[4096])
 {
-    const char *folder = getenv("SYNCED");
-    (void)snprintf(path, 4096, "%s/%lu", folder == NULL ? "/nowhere" : folder, (unsigned long)info->st_ino);
+    const char *directory = getenv("SYNCED");
+    (void)snprintf(path, 4096, "%s/%lu", directory == NULL ? "/nowhere" : directory, (unsigned long)info->st_ino);
 }
-static int synced(int fd, long call)
+static int sync_and_record(int fd, long call)
 {
     struct stat info;
-    char path[4096], fresh[4200];
-    int known = fstat(fd, &info), rc = (int)syscall(call, fd);
-    if (rc != 0 || known != 0 || !S_ISREG(info.st_mode)) return rc;
-    path_of(&info, path);
-    (void)snprintf(fresh, sizeof fresh, "%s.%ld", path, (long)syscall(SYS_gettid));
-    FILE *file = fopen(fresh, "we");
+    char path[4096], temp_path[4200];
+    int stat_rc = fstat(fd, &info), rc = (int)syscall(call, fd);
+    if (rc != 0 || stat_rc != 0 || !S_ISREG(info.st_mode)) return rc;
+    record_path(&info, path);
+    (void)snprintf(temp_path, sizeof temp_path, "%s.%ld", path, (long)syscall(SYS_gettid));
+    FILE *file = fopen(temp_path, "we");
     if (file == NULL) return rc;
     (void)fprintf(file, "%ld", (long)info.st_size);
     (void)fclose(file);
-    (void)syscall(SYS_rename, fresh, path);
+    (void)syscall(SYS_rename, temp_path, path);
     return rc;
 }
-/* Another file may get the number of one that is gone. */
-static int gone(const char *name, long call, const char *from)
+/* Runs a rename or unlink that removes the file `name`. Also deletes the file's size record, because the inode number
+ * may be reused. */
+static int remove_file(const char *name, long call, const char *from)
 {
     struct stat info;
     char path[4096];
-    bool was_there = stat(name, &info) == 0;
+    bool existed = stat(name, &info) == 0;
     int rc = (int)(call == SYS_rename ? syscall(call, from, name) : syscall(call, name));
-    if (rc != 0 || !was_there) return rc;
-    path_of(&info, path);
+    if (rc != 0 || !existed) return rc;
+    record_path(&info, path);
     (void)syscall(SYS_unlink, path);
     return rc;
 }
 int rename(const char *from, const char *to)
 {
-    return gone(to, SYS_rename, from);
+    return remove_file(to, SYS_rename, from);
 }
 int unlink(const char *path)
 {
-    return gone(path, SYS_unlink, NULL);
+    return remove_file(path, SYS_unlink, NULL);
 }
 int fsync(int fd)
 {
-    return synced(fd, SYS_fsync);
+    return sync_and_record(fd, SYS_fsync);
 }
 int fdatasync(int fd)
 {
-    return synced(fd, SYS_fdatasync);
+    return sync_and_record(fd, SYS_fdatasync);
 }
 
 FILE *fopen(const char *path, const char *mode)

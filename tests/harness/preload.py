@@ -1,4 +1,4 @@
-"""Libraries that stand between a process and the system: disks that take their time, clocks that are set back, a network that never changes."""
+"""Builds the LD_PRELOAD libraries for fault injection and provides the environment variables that enable them."""
 import pathlib
 import subprocess
 import tempfile
@@ -12,23 +12,23 @@ def _built(name):
     if not library.exists():
         made = pathlib.Path(tempfile.mkstemp(prefix=library.name)[1])
         subprocess.run(["cc", "-shared", "-fPIC", "-O1", "-D_GNU_SOURCE", "-o", made, source, "-ldl"], check=True)
-        made.rename(library)             # complete, whoever else makes it now
+        made.rename(library)  # The rename is atomic, so concurrent tests never load a partial file.
     return str(library)
 
 
 def slow_disk(sync_ms):
-    """The environment of coordinators in which every fsync takes `sync_ms`."""
+    """Returns an environment that delays every fsync by `sync_ms` milliseconds."""
     return {"LD_PRELOAD": _built("slow_disk.c"), "SLOW_SYNC_MS": str(sync_ms)}
 
 
 def failing_call(kind, at):
-    """The environment of a process in which one call fails: the at-th that does `write` (a file), `sync`, `send`, `open` or `allocate`. 0: they
-    are only counted."""
+    """Returns an environment in which call number `at` of the category `kind` fails. The categories are write, sync,
+    send, open and allocate. With at=0, calls are only counted."""
     return {"LD_PRELOAD": _built("failing_call.c"), "FAIL_CALL": kind, "FAIL_AT": str(at)}
 
 
 class PowerCut:
-    """The environment of a worker whose machine can lose its power: `cut` takes away what its disk did not have yet."""
+    """Simulates power failures for a worker that is started with the environment `env`."""
 
     def __init__(self, folder):
         self.folder = folder
@@ -49,7 +49,7 @@ class PowerCut:
         return any(self._on_disk(path) > 0 for path in state_dir.glob("*.journal"))
 
     def cut(self, state_dir):
-        """The process is dead."""
+        """Discards unsynced journal data and changes the boot id. The worker must already have been killed."""
         for path in state_dir.glob("*.journal"):
             with open(path, "r+b") as file:
                 file.truncate(self._on_disk(path))
@@ -57,10 +57,11 @@ class PowerCut:
 
 
 def clock_that_can_go_back(sign, seconds):
-    """The environment of a process whose wall clock is set back by `seconds` when the file `sign` appears."""
-    return {"LD_PRELOAD": _built("clock_back.c"), "CLOCK_BACK_SIGN": str(sign), "CLOCK_BACK_S": str(seconds)}
+    """Returns an environment in which the wall clock jumps back by `seconds` when the file `trigger` is created."""
+    return {"LD_PRELOAD": _built("clock_back.c"), "CLOCK_BACK_TRIGGER": str(sign), "CLOCK_BACK_S": str(seconds)}
 
 
 def still_network():
-    """The environment of a browser that loads on while containers of this machine start and end."""
-    return {"LD_PRELOAD": _built("still_network.c")}
+    """Returns an environment that hides network interface changes from Chromium. Otherwise, starting or stopping a
+    container can abort a page load."""
+    return {"LD_PRELOAD": _built("no_netlink.c")}

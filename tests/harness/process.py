@@ -1,4 +1,5 @@
-"""Child processes: their output line by line, waits on lines and on conditions, and an end that is always reached."""
+"""Starts child processes, captures their output and ensures that they are terminated. Also provides polling and port
+allocation."""
 import atexit
 import os
 import pathlib
@@ -11,31 +12,36 @@ import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 _children = []
-# No child outlives who started it. By a command, since for a preexec_fn Python would copy all of itself: thousands of times in a run.
+# Command prefix that kills a child when its parent exits. A preexec_fn would force a full fork of the Python process
+# for each of thousands of children.
 DIES_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL", "--"]
 PORTS, PORT_BLOCK = range(10000, 30000), 100
-_port_blocks, _ports, _ports_lock = [], [], threading.Lock()        # sockets that hold our blocks; what is left of the last one
-# What a child of perun never says: the words of the sanitizers and of our own invariants.
+# The sockets that reserve our port blocks, and the unused ports of the newest block.
+_port_blocks, _ports, _ports_lock = [], [], threading.Lock()
+# Output that indicates a sanitizer error or a failed invariant in a child process.
 BROKEN_WORDS = ("ERROR: AddressSanitizer", "ERROR: LeakSanitizer", "runtime error:", "broken invariant")
 IS_LEAK_HUNT = "detect_leaks=1" in os.environ.get("ASAN_OPTIONS", "") and "asan" in os.environ.get("PERUN_BINARY", "")
-broken = []                              # (process, index of such a line); tests/harness/guard.py looks after each test
+# (process, line index) for each fatal error in a child's output. guard.py checks this list after every test.
+broken = []
 
 
-# How long a test waits for what must happen, at least: it only guards against hanging, so that a busy machine is no failure. It is below the half
-# minute after which a quiet connection asks by itself: nothing that waits may be saved by that.
+# Minimum timeout of every wait, long enough for a busy machine. It must stay below the 30 s keep-alive interval, or a
+# keep-alive could hide a missed wakeup.
 PATIENCE_S = 20.0
-PAUSE_S_MIN, PAUSE_S_MAX = 0.01, 0.05         # between two looks of who waits
-os.environ.setdefault("PERUN_TIMEOUT", "60")     # of commands that ask coordinators, for the same reason
+PAUSE_S_MIN, PAUSE_S_MAX = 0.01, 0.05  # Bounds of the polling interval in wait_until().
+os.environ.setdefault("PERUN_TIMEOUT", "60")  # CLI commands also need long timeouts on a busy machine.
 os.environ.setdefault("PERUN_WAIT", "30")
 
 
 class WaitTimeout(AssertionError):
-    """A condition did not come true in time; the text says which and what was last seen."""
+    """A wait timed out. The message contains the condition and the last observed value."""
 
 
 def wait_until(condition, timeout=PATIENCE_S, what="condition", every=None):
-    """Calls condition() until it returns something true and returns that. Errors of a connection count as not yet. A timeout below PATIENCE_S is PATIENCE_S.
-    It asks every `every` seconds, for who measures. Without that less often the longer it has waited: six tests that ask all the time keep a processor busy."""
+    """Polls condition() until it returns a true value, and returns that value.
+
+    Retries after OSError, KeyError and ValueError. The timeout is at least TIMEOUT_S_MIN. The polling interval grows
+    over time to save CPU. Pass `every` (seconds) to use a fixed interval for measurements."""
     timeout = max(timeout, PATIENCE_S)
     began = time.monotonic()
     pause = threading.Event()
@@ -49,13 +55,15 @@ def wait_until(condition, timeout=PATIENCE_S, what="condition", every=None):
             last = error
         waited = time.monotonic() - began
         if waited > timeout:
-            raise WaitTimeout(f"waited {timeout} s in vain for {what}; last seen: {last!r}")
+            raise WaitTimeout(f"timed out after {timeout} s waiting for {what}; last seen: {last!r}")
         pause.wait(max(PAUSE_S_MIN, min(waited / 10, PAUSE_S_MAX)) if every is None else every)
 
 
 def _port_block():
-    """Ports that no other test on this machine is given while this process lives: a block is the name of an abstract socket, which can be
-    bound once and is free again when its owner has ended. tests/unit/test.c takes its ports by the same names."""
+    """Reserves a block of ports for the lifetime of this process.
+
+    The reservation is an abstract Unix socket, which only one process can bind and which the kernel releases on exit.
+    tests/unit/test.c uses the same socket names."""
     blocks = list(range(PORTS.start, PORTS.stop, PORT_BLOCK))
     random.shuffle(blocks)
     for first in blocks:
@@ -66,7 +74,7 @@ def _port_block():
             return list(range(first, first + PORT_BLOCK))
         except OSError:
             owned.close()
-    raise RuntimeError("other tests have all ports of loopback")
+    raise RuntimeError("all port blocks are reserved by other tests")
 
 
 def _is_free(port):
@@ -79,7 +87,7 @@ def _is_free(port):
 
 
 def free_port(count=1):
-    """The first of `count` neighbouring loopback ports that are free and that nobody else is given, below the range the kernel picks from by itself."""
+    """Reserves `count` consecutive free loopback ports below the ephemeral range, and returns the first port."""
     with _ports_lock:
         while True:
             if len(_ports) < count:
@@ -90,15 +98,15 @@ def free_port(count=1):
 
 
 def on_small_disk(folder):
-    """What stands before a command for which `folder`, a new one, is a file system of 64 MiB that nobody else sees."""
+    """Creates `folder` and returns a command prefix that mounts a private 64 MiB tmpfs on it."""
     folder.mkdir()
     namespace = ["unshare", "--mount", "--propagation", "private"] + ([] if os.geteuid() == 0 else ["--user", "--map-root-user"])
     return [*namespace, "sh", "-c", f'mount -t tmpfs -o size=64m tmpfs {folder} && exec "$@"', "sh"]
 
 
 class Process:
-    """One child. Its standard output and error go to `lines` and to a log file."""
-    has_stdin = False                    # True: a pipe, else nothing to read
+    """A child process. Its stdout and stderr are collected in `lines` and written to a log file."""
+    has_stdin = False  # If True, stdin is a pipe instead of /dev/null.
 
     def __init__(self, name, argv, log_dir, env=None, cwd=None):
         self.name = name
@@ -108,13 +116,14 @@ class Process:
         self.cwd = cwd
         self.child = None
         self.is_frozen = False
-        self._reader = None              # thread; it ends when everything was read
+        self._reader = None  # Thread that reads the child's output until EOF.
         self.lines = []
         self._changed = threading.Condition()
 
     def start(self):
         environment = {key: value for key, value in os.environ.items() if not key.startswith("PERUN_")}
-        own = ["env", *(f"{key}={value}" for key, value in self.env.items())] if self.env else []       # what is preloaded is not meant for setpriv
+        # Set the variables through env(1), so that LD_PRELOAD does not affect setpriv.
+        own = ["env", *(f"{key}={value}" for key, value in self.env.items())] if self.env else []
         self.child = subprocess.Popen([*DIES_WITH_PARENT, *own, *self.argv], stdin=subprocess.PIPE if self.has_stdin else subprocess.DEVNULL,
                                       stdout=subprocess.PIPE, stderr=subprocess.STDOUT, env=environment, cwd=self.cwd, process_group=0)
         _children.append(self.child)
@@ -132,12 +141,14 @@ class Process:
                     if any(word in line for word in BROKEN_WORDS):
                         broken.append((self, len(self.lines) - 1))
                     self._changed.notify_all()
-        child.stdout.close()             # a long run starts thousands, and select(2) takes no descriptor above 1023
+        # Close the pipe now. A long run starts thousands of children, and select(2) cannot handle descriptors above
+        # 1023.
+        child.stdout.close()
         with self._changed:
             self._changed.notify_all()
 
     def wait_line(self, part, timeout=PATIENCE_S, since=0):
-        """The first line at or after position `since` that contains `part`."""
+        """Waits for an output line at index `since` or later that contains `part`, and returns the line."""
         timeout = max(timeout, PATIENCE_S)
         deadline = time.monotonic() + timeout
         with self._changed:
@@ -148,10 +159,11 @@ class Process:
                         return self.lines[at]
                     at += 1
                 left = deadline - time.monotonic()
-                is_over = not self.is_alive() and not self._reader.is_alive()      # its last words may still be in the pipe
+                # The pipe may still contain output after the child has exited.
+                is_over = not self.is_alive() and not self._reader.is_alive()
                 if left <= 0 or (is_over and at >= len(self.lines) and left < timeout - 1):
                     tail = "\n  ".join(self.lines[-15:])
-                    raise WaitTimeout(f"{self.name}: no line with {part!r}; it {'runs' if self.is_alive() else 'has ended'}; last lines:\n  {tail}")
+                    raise WaitTimeout(f"{self.name}: no line contains {part!r}; the process {'is running' if self.is_alive() else 'has exited'}; last lines:\n  {tail}")
                 self._changed.wait(min(left, 0.2))
 
     @property
@@ -166,7 +178,7 @@ class Process:
         return self.child is not None and self.child.poll() is None
 
     def kill(self):
-        """SIGKILL, and waits until the kernel has reaped it."""
+        """Sends SIGKILL and waits for the child to exit."""
         self.child.kill()
         self.child.wait()
 
@@ -175,28 +187,28 @@ class Process:
 
     @property
     def returncode(self):
-        """Exit code, or minus the signal that ended it; None while it runs."""
+        """The exit code, or the negated signal number if the child was killed. None while the child is running."""
         return self.child.poll()
 
     def wait(self, timeout=PATIENCE_S):
-        """Waits for the end; returns the exit code."""
+        """Waits for the child to exit and returns its exit code."""
         return self.child.wait(max(timeout, PATIENCE_S))
 
     def terminate(self, timeout=PATIENCE_S):
-        """SIGTERM; returns the exit code."""
+        """Sends SIGTERM, waits for the child to exit and returns its exit code."""
         if self.is_alive():
             self.child.terminate()
         return self.wait(timeout)
 
     def freeze(self):
-        """SIGSTOP; returns when the kernel says that it is stopped."""
+        """Sends SIGSTOP and waits until the child has stopped."""
         self.signal(signal.SIGSTOP)
         wait_until(lambda: self._state() == "T", 5, f"{self.name} to be stopped", every=0.0005)
         self.is_frozen = True
 
     def thaw(self):
         self.signal(signal.SIGCONT)
-        wait_until(lambda: self._state() != "T", 5, f"{self.name} to go on", every=0.0005)
+        wait_until(lambda: self._state() != "T", 5, f"{self.name} to resume", every=0.0005)
         self.is_frozen = False
 
     def _state(self):
@@ -204,10 +216,10 @@ class Process:
             return file.read().rsplit(")", 1)[1].split()[0]
 
     def stop(self):
-        """For the end of a test: whatever is left ends."""
+        """Kills the child if it is still running. Used for cleanup at the end of a test."""
         if self.child is not None and self.child.poll() is None:
             self.child.send_signal(signal.SIGCONT)
-            if IS_LEAK_HUNT:             # only who ends by itself tells of leaks
+            if IS_LEAK_HUNT:  # LeakSanitizer reports leaks only on a normal exit.
                 try:
                     self.terminate(8)
                 except subprocess.TimeoutExpired:

@@ -1,10 +1,11 @@
-/* Loaded in front of a coordinator (LD_PRELOAD): each fsync takes SLOW_SYNC_MS, as on a busy disk. A vote needs one, and so does a batch of entries. */
+/* LD_PRELOAD library that simulates a busy disk by delaying each fsync and fdatasync by SLOW_SYNC_MS milliseconds. Raft
+ * syncs every vote and every batch of log entries. */
 #include <stdlib.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
 
-static int slowly(long call, int fd)
+static int delayed_sync(long call, int fd)
 {
     const char *text = getenv("SLOW_SYNC_MS");
     long ms = text == NULL ? 0 : strtol(text, NULL, 10);
@@ -14,10 +15,10 @@ static int slowly(long call, int fd)
 
 int fsync(int fd)
 {
-    return slowly(SYS_fsync, fd);
+    return delayed_sync(SYS_fsync, fd);
 }
 
 int fdatasync(int fd)
 {
-    return slowly(SYS_fdatasync, fd);
+    return delayed_sync(SYS_fdatasync, fd);
 }

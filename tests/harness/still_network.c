@@ -1,4 +1,5 @@
-/* Preloaded: nobody tells of interfaces that come and go. Chromium ends connections that are just being opened when it hears of one. */
+/* LD_PRELOAD library that blocks netlink sockets, so that Chromium is not notified of network interface changes.
+ * Chromium aborts pending connections on each such notification. */
 #include <errno.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>

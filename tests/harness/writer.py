@@ -1,4 +1,4 @@
-"""A client that never stops writing, and knows the longest gap between two acknowledged writes."""
+"""Sends API writes continuously to measure the longest gap between two acknowledged writes."""
 import threading
 import time
 
@@ -12,13 +12,13 @@ def content(number):
 
 
 class Writer:
-    """Writes through the given coordinators in turn, and gives up on an answer after a second."""
+    """Sends writes round-robin to the given coordinators from a thread. Each request times out after one second."""
 
     def __init__(self, nodes):
         self.nodes = nodes
-        self.acknowledged = []           # monotonic seconds
+        self.acknowledged = []  # Monotonic time of each acknowledged write, in seconds.
         self._stop = threading.Event()
-        wait_until(lambda: nodes[0].api.post("connectors", content(0)).status in (200, 201, 409), 15, "the connector of the writer")
+        wait_until(lambda: nodes[0].api.post("connectors", content(0)).status in (200, 201, 409), 15, "the write_probe connector to be created")
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 

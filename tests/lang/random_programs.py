@@ -1,10 +1,10 @@
 #!/usr/bin/python3
-"""Random programs on random events: `perun simulate` must print what reference.py computes, byte for byte, also if a follower that must
-remember the same takes over after every event.
+"""Compares `perun simulate` with reference.py on random programs and events.
 
     tests/lang/random_programs.py path/to/perun [--count N] [--seed S] [--events N] [--only window,join,...]
 
-reference.py is slow and obvious: it recomputes every result from all events. A difference is made smaller, event by event, and printed.
+The outputs must match byte for byte, both in a normal run and when a standby takes over after every event. If they
+differ, the script minimizes the list of events and prints the failing case.
 """
 import argparse
 import multiprocessing
@@ -18,9 +18,9 @@ import tempfile
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
 import reference  # noqa: E402
 
-HANG_S = 600                             # of one program: a guard only, the machine may be busy
+TIMEOUT_S = 600  # Timeout per program. It only guards against hangs, so it allows for a busy machine.
 TYPES = ["A", "B", "C"]
-MADE = {                                 # streams by which an event of a type comes once more, at once or later
+DERIVED_STREAMS = {  # Derived streams that deliver an input a second time, either immediately or after a delay.
     "High": "A.where(w > 50)",
     "Low": "A.where(w < 70)",
     "Named": "B.where(k is not null).emit(k, s, w, n: 1)",
@@ -29,39 +29,39 @@ MADE = {                                 # streams by which an event of a type c
 }
 
 
-class Maker:
-    """Writes one program and its events; everything it does depends on its seed alone."""
+class Generator:
+    """Generates one program and its events deterministically from a seed."""
     def __init__(self, seed, only):
         self.random = random.Random(seed)
         self.only = only
         self.has_sources = False
 
-    def one(self, *choices):
+    def pick(self, *choices):
         return self.random.choice(choices)
 
     def maybe(self, text, chance=0.5):
         return text if self.random.random() < chance else ""
 
     def condition(self):
-        return self.one("v > %d" % self.random.randrange(8), "k == %d" % self.random.randrange(3), "v is not null", "s != \"x\"", "(v ?? 0) %% 2 == %d" % self.one(0, 1))
+        return self.pick("v > %d" % self.random.randrange(8), "k == %d" % self.random.randrange(3), "v is not null", "s != \"x\"", "(v ?? 0) %% 2 == %d" % self.pick(0, 1))
 
     # ---- aggregates ----
     def top(self, rank):
-        """200 is more than the engine keeps a list for."""
-        return "top(%d, %s%s)" % (self.one(1, 2, 3, 4, 5, 200), rank, self.one("", ", s", ", w", ", v"))
+        """Returns a `top` call. A size of 200 makes the engine buffer all values instead of keeping a short list."""
+        return "top(%d, %s%s)" % (self.pick(1, 2, 3, 4, 5, 200), rank, self.pick("", ", s", ", w", ", v"))
 
     def aggregate(self, has_window):
-        x = self.one("v", "w", "s", "v + w", "v * 0.1", "event_time()", "event_time() - timestamp(ts)", "v ?? (event_time() - timestamp(ts))")
+        x = self.pick("v", "w", "s", "v + w", "v * 0.1", "event_time()", "event_time() - timestamp(ts)", "v ?? (event_time() - timestamp(ts))")
         calls = ["count()", "count(%s)" % x, "sum(%s)" % x, "avg(%s)" % x, "min(%s)" % x, "max(%s)" % x, "first(%s)" % x, "last(%s)" % x,
-                 "stddev(w)", "variance(%s)" % x, "ema(w, %d)" % self.one(1, 3, 12), "max(w) - min(w)", "round(avg(w) * 10) / 10"]
+                 "stddev(w)", "variance(%s)" % x, "ema(w, %d)" % self.pick(1, 3, 12), "max(w) - min(w)", "round(avg(w) * 10) / 10"]
         if has_window:
-            calls += ["median(%s)" % x, "percentile(w, %d)" % self.one(0, 33, 90, 100), "collect(%s)" % x, "count_distinct(%s)" % x, self.top(x), self.top("v")]
+            calls += ["median(%s)" % x, "percentile(w, %d)" % self.pick(0, 33, 90, 100), "collect(%s)" % x, "count_distinct(%s)" % x, self.top(x), self.top("v")]
         return ".aggregate(%s)" % ", ".join("r%d: %s" % (i, self.random.choice(calls)) for i in range(self.random.randrange(1, 5)))
 
     def window(self):
-        n, d = self.random.randrange(1, 6), self.one(1, 2, 5, 10, 30)
-        return self.one(".window(%d)" % n, ".window(%d, sliding: %d)" % (n, self.random.randrange(1, 7)), ".window(%ds)" % d,
-                        ".window(%ds, sliding: %ds)" % (d * self.random.randrange(1, 7), d), ".window(session: %ds)" % d, ".window(while: %s)" % self.one("s", "k"),
+        n, d = self.random.randrange(1, 6), self.pick(1, 2, 5, 10, 30)
+        return self.pick(".window(%d)" % n, ".window(%d, sliding: %d)" % (n, self.random.randrange(1, 7)), ".window(%ds)" % d,
+                        ".window(%ds, sliding: %ds)" % (d * self.random.randrange(1, 7), d), ".window(session: %ds)" % d, ".window(while: %s)" % self.pick("s", "k"),
                         ".window(%ds, align: \"first\")" % d, ".window(%ds, align: %dms)" % (d, self.random.randrange(2000)),
                         ".window(%ds, keep: %ds)" % (d, d * self.random.randrange(1, 4)))
 
@@ -71,106 +71,107 @@ class Maker:
         if self.random.random() < 0.2:
             window = self.window()
             return window if "keep" not in window else ".window(7s)"
-        return self.window() + self.maybe(".partition_by(%s)" % self.one("k", "s"), 0.15) + self.aggregate(True) + self.maybe(".having(r0 is not null)", 0.2)
+        return self.window() + self.maybe(".partition_by(%s)" % self.pick("k", "s"), 0.15) + self.aggregate(True) + self.maybe(".having(r0 is not null)", 0.2)
 
     def chain(self):
-        text = self.maybe(".where(%s)" % self.condition(), 0.3) + self.maybe(".partition_by(%s)" % self.one("k", "s", "[k, s]", "v"), 0.5)
-        return text + self.one(self.windowed(), self.windowed(), ".distinct(%s)" % self.one("", "k", "v"), ".limit(%d)" % self.random.randrange(1, 9), ".first()")
+        text = self.maybe(".where(%s)" % self.condition(), 0.3) + self.maybe(".partition_by(%s)" % self.pick("k", "s", "[k, s]", "v"), 0.5)
+        return text + self.pick(self.windowed(), self.windowed(), ".distinct(%s)" % self.pick("", "k", "v"), ".limit(%d)" % self.random.randrange(1, 9), ".first()")
 
     def sources(self):
-        """Half of the programs have topics, and half of these event time: all events of A and B wait for it."""
+        """Gives half of the programs MQTT sources for A and B. Half of those programs use event time."""
         if self.random.random() < 0.5:
             return []
         self.has_sources = True
-        time = self.one("", "", "", ", time: ts", ", time: ts, allowed_lateness: 1s", ", time: ts, allowed_lateness: 10s")
+        time = self.pick("", "", "", ", time: ts", ", time: ts, allowed_lateness: 1s", ", time: ts, allowed_lateness: 10s")
         return ["connector Mq = mqtt(host: \"h\")"] + ["stream From%s = %s.from(Mq, topic: \"t\"%s)" % (t, t, time) for t in TYPES[:2]]
 
     def program(self):
         streams = self.sources()
         for i in range(self.random.randrange(1, 4)):
             kind = self.random.choice(self.only)
-            source = self.one(*TYPES[:2], *["S%d" % j for j in range(i)])
+            source = self.pick(*TYPES[:2], *["S%d" % j for j in range(i)])
             streams.append("stream S%d = %s" % (i, getattr(self, "make_" + kind)(source)))
-        for name, made in MADE.items():  # in front of the streams that name them, or behind
+        # Declare each derived stream at a random position, before or after its readers.
+        for name, definition in DERIVED_STREAMS.items():
             if re.search(r"\b%s\b" % name, "\n".join(streams)):
-                streams.insert(self.random.randrange(len(streams) + 1), "stream %s = %s" % (name, made))
+                streams.insert(self.random.randrange(len(streams) + 1), "stream %s = %s" % (name, definition))
         return "\n".join(streams) + "\n"
 
     def make_window(self, source):
         return source + self.chain()
 
-    # ---- earlier events ----
+    # ---- change detection ----
     def previous(self):
-        return "prev(%s%s)" % (self.one("v", "w", "w * 2", "k", "s"), self.maybe(", %d" % self.random.randrange(1, 4), 0.3))
+        return "prev(%s%s)" % (self.pick("v", "w", "w * 2", "k", "s"), self.maybe(", %d" % self.random.randrange(1, 4), 0.3))
 
     def make_recall(self, source):
-        d = self.one("1s", "3s", "10s")
+        d = self.pick("1s", "3s", "10s")
         steps = [".select(k, s, v, w, d: w - prev(w))", ".select(k, s, w, n: (prev(n) ?? 0) + 1)", ".where(w > (%s ?? 0))" % self.previous(),
-                 ".emit(k, s, w, p: %s, q: %s)" % (self.previous(), self.previous()), ".changed(%s)" % self.one("", "v", "k, s"),
-                 ".changed(%s)" % self.one("w, by: 5", "w, by: 0.5", "v, by: 0.1", "v, by: 1.3"), ".changed(s, every: %s)" % d, ".debounce(%s)" % d, ".throttle(%s)" % d]
-        return source + "".join(self.maybe(".partition_by(%s)" % self.one("k", "s"), 0.3) + self.random.choice(steps) for _ in range(self.random.randrange(1, 4))) \
+                 ".emit(k, s, w, p: %s, q: %s)" % (self.previous(), self.previous()), ".changed(%s)" % self.pick("", "v", "k, s"),
+                 ".changed(%s)" % self.pick("w, by: 5", "w, by: 0.5", "v, by: 0.1", "v, by: 1.3"), ".changed(s, every: %s)" % d, ".debounce(%s)" % d, ".throttle(%s)" % d]
+        return source + "".join(self.maybe(".partition_by(%s)" % self.pick("k", "s"), 0.3) + self.random.choice(steps) for _ in range(self.random.randrange(1, 4))) \
             + self.maybe(self.windowed(), 0.3)
 
     # ---- joins and lookups ----
     def make_join(self, _):
-        sides = self.random.sample(TYPES, self.one(2, 2, 3))
+        sides = self.random.sample(TYPES, self.pick(2, 2, 3))
         names = ["l%d" % i if self.random.random() < 0.3 else side for i, side in enumerate(sides)]
-        keys = self.random.sample(["k", "s", "v"], self.one(1, 1, 2, 0))
-        conditions = ["%s.%s == %s.%s" % (names[0], key, name, key) for key in keys for name in names[1:]] + ["%s.w < %s.w" % tuple(names[:2])] * self.one(0, 0, 1)
+        keys = self.random.sample(["k", "s", "v"], self.pick(1, 1, 2, 0))
+        conditions = ["%s.%s == %s.%s" % (names[0], key, name, key) for key in keys for name in names[1:]] + ["%s.w < %s.w" % tuple(names[:2])] * self.pick(0, 0, 1)
         self.random.shuffle(conditions)
         text = "join(%s)" % ", ".join(side if name == side else "stream %s = %s" % (name, side) for name, side in zip(names, sides))
         text += ".on(%s)" % " and ".join(conditions) if conditions else ""
-        text += self.maybe(".window(%ds)" % self.one(1, 5, 20))
+        text += self.maybe(".window(%ds)" % self.pick(1, 5, 20))
         part = self.random.choice(names)
-        return text + self.one("", self.maybe(".where(v is not null)") + ".emit(k, w, v: %s.v, t: %s.timestamp)" % (part, part), ".emit(k, s, w, d: %s.w - %s.w)" % tuple(names[:2]),
+        return text + self.pick("", self.maybe(".where(v is not null)") + ".emit(k, w, v: %s.v, t: %s.timestamp)" % (part, part), ".emit(k, s, w, d: %s.w - %s.w)" % tuple(names[:2]),
                                ".select(a: %s, k)" % part, ".where(%s.s == \"x\")" % part, ".debounce(3s).emit(w: %s.w, s)" % part, ".partition_by(k)" + self.aggregate(False))
 
     def make_lookup(self, source):
         table = self.random.choice(TYPES)
-        key = self.one("k", "k: k", "s: s", "k: k, s: s", "v: w")
+        key = self.pick("k", "k: k", "s: s", "k: k, s: s", "v: w")
         steps = [".where(%s is not null)" % table, ".where(%s.w > w)" % table, ".debounce(2s)"]
         result = ".emit(k, w, v: %s.v, all: %s, n: %s is null)" % (table, table, table)
         return source + ".lookup(%s, %s)" % (table, key) + "".join(self.random.choice(steps) for _ in range(self.random.randrange(3))) \
-            + self.one("", result, ".window(3)" + result, ".partition_by(%s.k)" % table + self.windowed())
+            + self.pick("", result, ".window(3)" + result, ".partition_by(%s.k)" % table + self.windowed())
 
     # ---- sequences ----
-    def offered(self):
-        return self.one("A", "B", "C", self.one(*MADE))
+    def step_source(self):
+        return self.pick("A", "B", "C", self.pick(*DERIVED_STREAMS))
 
     def step(self, name, before, can_loop):
-        condition = self.one("", " where w > 20", " where k == %s.k" % before if before else "", " where w > %s.w" % before if before else "")
-        return self.maybe("all ", 0.25 if can_loop else 0) + self.offered() + condition + " as " + name
+        condition = self.pick("", " where w > 20", " where k == %s.k" % before if before else "", " where w > %s.w" % before if before else "")
+        return self.maybe("all ", 0.25 if can_loop else 0) + self.step_source() + condition + " as " + name
 
     def make_match(self, source):
         names = ["a", "b", "c", "d"][:self.random.randrange(2, 4)]
         steps = [self.step(name, names[i - 1] if i else None, i > 0) for i, name in enumerate(names)]
-        text = " -> ".join(steps) + self.maybe(" .not(%s where w < %d)" % (self.offered(), self.one(30, 60)), 0.3) + " .within(%ds)" % self.one(2, 10, 60)
-        text += self.maybe(".partition_by(%s)" % self.one("k", "s"), 0.3)
-        return text + self.one("", ".emit(%s)" % ", ".join("%s: %s.w" % (name, name) for name in names), ".emit(k: a.k, w, t: b.timestamp)")
+        text = " -> ".join(steps) + self.maybe(" .not(%s where w < %d)" % (self.step_source(), self.pick(30, 60)), 0.3) + " .within(%ds)" % self.pick(2, 10, 60)
+        text += self.maybe(".partition_by(%s)" % self.pick("k", "s"), 0.3)
+        return text + self.pick("", ".emit(%s)" % ", ".join("%s: %s.w" % (name, name) for name in names), ".emit(k: a.k, w, t: b.timestamp)")
 
     def make_absence(self, _source):
-        condition = self.one("", " where k == a.k", " where w > a.w")
-        return "%s as a .not(%s%s).within(%ds)%s%s" % (self.offered(), self.offered(), condition, self.one(1, 5, 30),
-                                                       self.maybe(".partition_by(%s)" % self.one("k", "s"), 0.4), self.one("", ".emit(k: a.k, w: a.w)"))
+        condition = self.pick("", " where k == a.k", " where w > a.w")
+        return "%s as a .not(%s%s).within(%ds)%s%s" % (self.step_source(), self.step_source(), condition, self.pick(1, 5, 30),
+                                                       self.maybe(".partition_by(%s)" % self.pick("k", "s"), 0.4), self.pick("", ".emit(k: a.k, w: a.w)"))
 
     # ---- events ----
     def value(self):
-        return self.one(str(self.random.randrange(-3, 12)), "%.1f" % (self.random.random() * 10), "%d.0" % self.random.randrange(5), "null",
-                        "\"%s\"" % self.one("a", "b", "long text that needs room"), "1e%d" % self.random.randrange(-9, 20), "true")
+        return self.pick(str(self.random.randrange(-3, 12)), "%.1f" % (self.random.random() * 10), "%d.0" % self.random.randrange(5), "null",
+                        "\"%s\"" % self.pick("a", "b", "long text that needs room"), "1e%d" % self.random.randrange(-9, 20), "true")
 
     def events(self, count):
         lines, now = [], 0
         for _ in range(count):
-            now += self.one(0, 0, 1, 300, 1000, 1000, 2500, self.random.randrange(20000))
+            now += self.pick(0, 0, 1, 300, 1000, 1000, 2500, self.random.randrange(20000))
             fields = ['"event_type":"%s"' % self.random.choice(TYPES)]
             if self.random.random() < 0.9:
-                fields.append('"k":%s' % self.one("0", "1", "2", "1.0", "null"))
+                fields.append('"k":%s' % self.pick("0", "1", "2", "1.0", "null"))
             if self.random.random() < 0.9:
                 fields.append('"v":%s' % self.value())
-            fields.append('"w":%s' % self.one("%.2f" % (self.random.random() * 100), str(self.random.randrange(100)), "0.1"))
+            fields.append('"w":%s' % self.pick("%.2f" % (self.random.random() * 100), str(self.random.randrange(100)), "0.1"))
             if self.random.random() < 0.9:
-                fields.append('"s":"%s"' % self.one("x", "y", "a longer word"))
-            fields.append('"ts":%d' % (20000 + max(0, now - self.one(0, 0, 0, 500, 1500, self.random.randrange(15000)))))
+                fields.append('"s":"%s"' % self.pick("x", "y", "a longer word"))
+            fields.append('"ts":%d' % (20000 + max(0, now - self.pick(0, 0, 0, 500, 1500, self.random.randrange(15000)))))
             lines.append("@%dms %s{%s}" % (now, self.maybe(">t ") if self.has_sources else "", ",".join(fields)))
         return lines
 
@@ -179,26 +180,26 @@ def expected(program, events, end):
     return "".join(line + "\n" for line in reference.simulate(program, "\n".join(events) + "\n", end=end).lines)
 
 
-def run(perun, program, events, end, more=()):
+def run(perun, program, events, end, extra_flags=()):
     with tempfile.NamedTemporaryFile("w", suffix=".vpl") as file:
         file.write(program)
         file.flush()
-        done = subprocess.run([perun, "simulate", "-p", file.name, "-e", "-", "--end", end, *more], text=True, timeout=HANG_S, input="\n".join(events) + "\n",
+        done = subprocess.run([perun, "simulate", "-p", file.name, "-e", "-", "--end", end, *extra_flags], text=True, timeout=TIMEOUT_S, input="\n".join(events) + "\n",
                               stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     return done.stdout if done.returncode == 0 else "exit code %d\n%s" % (done.returncode, done.stderr)
 
 
 def differs(perun, program, events, end):
     wanted = expected(program, events, end)
-    for more in ((), ("--follower", "--restart-every", "1")):
-        got = run(perun, program, events, end, more)
+    for extra_flags in ((), ("--follower", "--restart-every", "1")):
+        got = run(perun, program, events, end, extra_flags)
         if got != wanted:
-            return wanted, got, more
+            return wanted, got, extra_flags
     return None
 
 
 def shrink(perun, program, events, end):
-    """Leaves out what is not needed for a difference: halves first, then single events."""
+    """Minimizes a failing input by removing ever smaller groups of events while the outputs still differ."""
     size = len(events) // 2
     while size > 0:
         at = 0
@@ -214,22 +215,22 @@ def shrink(perun, program, events, end):
 
 def check(job):
     perun, seed, count, only = job
-    maker = Maker(seed, only)
-    program, events, end = maker.program(), maker.events(count), maker.one("run-out", "run-out", "flush", "drop")
+    generator = Generator(seed, only)
+    program, events, end = generator.program(), generator.events(count), generator.pick("run-out", "run-out", "flush", "drop")
     if differs(perun, program, events, end) is None:
         return None
     events = shrink(perun, program, events, end)
-    wanted, got, more = differs(perun, program, events, end)
-    return "seed %d --end %s %s\n%s\n%s\n  expected\n%s  got\n%s" % (seed, end, " ".join(more), program, "\n".join(events), wanted, got)
+    wanted, got, extra_flags = differs(perun, program, events, end)
+    return "seed %d --end %s %s\n%s\n%s\n  expected\n%s  got\n%s" % (seed, end, " ".join(extra_flags), program, "\n".join(events), wanted, got)
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("perun")
-    parser.add_argument("--count", type=int, default=200, help="programs")
+    parser.add_argument("--count", type=int, default=200, help="number of programs")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--events", type=int, default=40, help="for each program")
-    parser.add_argument("--only", default=",".join(sorted(name[5:] for name in dir(Maker) if name.startswith("make_"))))
+    parser.add_argument("--events", type=int, default=40, help="number of events per program")
+    parser.add_argument("--only", default=",".join(sorted(name[5:] for name in dir(Generator) if name.startswith("make_"))))
     options = parser.parse_args()
     jobs = [(options.perun, options.seed + i, options.events, options.only.split(",")) for i in range(options.count)]
     failures = []

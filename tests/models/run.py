@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
-"""Looks through every order of events in the models of standbys and journals (docs/adr/0013) with Spin. Each model holds, and fails without any of its rules.
+"""Verifies the standby and journal protocol models with Spin. Each model must pass, and must fail when any one of its
+rules is disabled.
 
-usage: tests/models/run.py [--long] [--show] [MODEL ...]        models: standby journal
---long: more deaths, cuts and outages at once, in minutes and with up to 1 GB. --show: the events that lead to each failure.
-"""
+usage: tests/models/run.py [--long] [--show] [standby] [journal]
+
+--long combines more faults, which takes minutes and up to 1 GB of memory.
+--show prints the sequence of events that leads to each failure."""
 import argparse
 import os
 import pathlib
@@ -16,27 +18,28 @@ import time
 
 HERE = pathlib.Path(__file__).resolve().parent
 MEMORY_MB, SECONDS_MAX, DEPTH_MAX = 1000, 900, 100000
-# What may happen in a run, and of which rules or assumptions none may be left out then. Their numbers stand in the model.
+# Each entry gives the model's parameters and the numbers of the rules to disable, one per run. The model defines these
+# numbers. An empty list or the number 0 runs the model with all rules enabled.
 SHORT = {
-    "standby": [("INPUTS=2 DEATHS=1", [0, 8]), ("INPUTS=1 DOUBTS=1", []), ("INPUTS=1 DEATHS=1", [1, 2, 3, 4, 7]),
-                ("INPUTS=1 DOUBTS=1", [5, 6, 9, 10]), ("INPUTS=1 DEATHS=1 CUTS=1 OUTAGES=1", [11]),
-                ("INPUTS=1 DOUBTS=1 UPDATES=1", [12]), ("INPUTS=1 DOUBTS=1 CUTS=1", [13]),
-                ("INPUTS=1 DOUBTS=1 FENCES=2", [0, 14, 15, 17]), ("INPUTS=1 DEATHS=1 CUTS=1 FENCES=1", [19])],
-    "journal": [("INPUTS=2 DEATHS=2", []), ("INPUTS=2 DEATHS=1", [1, 3]), ("INPUTS=2 DEATHS=2", [2, 4, 5]), ("INPUTS=2 DEATHS=2 IMPATIENCE=1", [6, 7, 21]),
-                ("INPUTS=2 DEATHS=2 CUTS=1 OUTAGES=1", [20])],
+    "standby": [("INPUTS=2 CRASHES=1", [0, 8]), ("INPUTS=1 SUSPICIONS=1", []), ("INPUTS=1 CRASHES=1", [1, 2, 3, 4, 7]),
+                ("INPUTS=1 SUSPICIONS=1", [5, 6, 9, 10]), ("INPUTS=1 CRASHES=1 DISCONNECTS=1 OUTAGES=1", [11]),
+                ("INPUTS=1 SUSPICIONS=1 UPDATES=1", [12]), ("INPUTS=1 SUSPICIONS=1 DISCONNECTS=1", [13]),
+                ("INPUTS=1 SUSPICIONS=1 FENCES=2", [0, 14, 15, 17]), ("INPUTS=1 CRASHES=1 DISCONNECTS=1 FENCES=1", [19])],
+    "journal": [("INPUTS=2 CRASHES=2", []), ("INPUTS=2 CRASHES=1", [1, 3]), ("INPUTS=2 CRASHES=2", [2, 4, 5]), ("INPUTS=2 CRASHES=2 WAIT_TIMEOUTS=1", [6, 7, 21]),
+                ("INPUTS=2 CRASHES=2 DISCONNECTS=1 OUTAGES=1", [20])],
 }
 LONG = {
-    "standby": [("INPUTS=1 DEATHS=1 CUTS=1 OUTAGES=1", [20]), ("INPUTS=1 DOUBTS=1 OUTAGES=1", [21]), ("INPUTS=1 DOUBTS=1 CUTS=1", [0]),
-                ("INPUTS=1 DEATHS=1 DOUBTS=1 CUTS=1 OUTAGES=1", []), ("INPUTS=2 DEATHS=1 CUTS=1", []), ("INPUTS=2 DOUBTS=1", []), ("INPUTS=1 DOUBTS=1 UPDATES=1", []),
-                ("INPUTS=2 DEATHS=1 DOUBTS=1", []), ("INPUTS=2 DOUBTS=1 OUTAGES=1", []),
-                ("INPUTS=1 DOUBTS=1 CUTS=1 FENCES=1", [0, 16, 18]), ("INPUTS=1 DEATHS=1 CUTS=1 OUTAGES=1 FENCES=1", []),
-                ("INPUTS=1 DOUBTS=1 OUTAGES=1 FENCES=1", [])],
-    "journal": [("INPUTS=2 DEATHS=3", []), ("INPUTS=2 DEATHS=3 CUTS=1 IMPATIENCE=1", []), ("INPUTS=2 DEATHS=2 CUTS=1 OUTAGES=1", [])],
+    "standby": [("INPUTS=1 CRASHES=1 DISCONNECTS=1 OUTAGES=1", [20]), ("INPUTS=1 SUSPICIONS=1 OUTAGES=1", [21]), ("INPUTS=1 SUSPICIONS=1 DISCONNECTS=1", [0]),
+                ("INPUTS=1 CRASHES=1 SUSPICIONS=1 DISCONNECTS=1 OUTAGES=1", []), ("INPUTS=2 CRASHES=1 DISCONNECTS=1", []), ("INPUTS=2 SUSPICIONS=1", []), ("INPUTS=1 SUSPICIONS=1 UPDATES=1", []),
+                ("INPUTS=2 CRASHES=1 SUSPICIONS=1", []), ("INPUTS=2 SUSPICIONS=1 OUTAGES=1", []),
+                ("INPUTS=1 SUSPICIONS=1 DISCONNECTS=1 FENCES=1", [0, 16, 18]), ("INPUTS=1 CRASHES=1 DISCONNECTS=1 OUTAGES=1 FENCES=1", []),
+                ("INPUTS=1 SUSPICIONS=1 OUTAGES=1 FENCES=1", [])],
+    "journal": [("INPUTS=2 CRASHES=3", []), ("INPUTS=2 CRASHES=3 DISCONNECTS=1 WAIT_TIMEOUTS=1", []), ("INPUTS=2 CRASHES=2 DISCONNECTS=1 OUTAGES=1", [])],
 }
 
 
 def build(model, folder, is_long):
-    """The verifier of a model. For seconds of work, half a minute of optimizing would be a loss."""
+    """Compiles the model's verifier. Optimization takes half a minute, so it is used only for long runs."""
     (folder / model).write_text((HERE / model).read_text())
     subprocess.run(["spin", "-a", model], cwd=folder, check=True, stdout=subprocess.DEVNULL)
     subprocess.run(["gcc", *(["-O2", "-DCOLLAPSE"] if is_long else ["-O0"]), "-w", "-DSAFETY", "-DNOREDUCE", "-DVECTORSZ=1024", f"-DMEMLIM={MEMORY_MB}",
@@ -44,7 +47,7 @@ def build(model, folder, is_long):
 
 
 def rules(model):
-    """number -> name"""
+    """Returns the names of the model's rules and assumptions, by number."""
     return {int(number): name for name, number in re.findall(r"#define (RULE_\w+|ASSUMED_\w+) +\(without != (\d+)\)", (HERE / model).read_text())}
 
 
@@ -53,7 +56,8 @@ def environment_of(events, without):
 
 
 def look(folder, events, without):
-    """What the verifier says: whether the model holds (None: it was not seen to the end), and how many states there are."""
+    """Runs the verifier. Returns whether the model holds (None if the search was incomplete) and the number of
+    states."""
     for trail in folder.glob("*.trail"):
         trail.unlink()
     output = subprocess.run(["./pan", f"-m{DEPTH_MAX}", "-w20"], cwd=folder, env=environment_of(events, without), capture_output=True, text=True,
@@ -86,12 +90,12 @@ def main():
                 holds, states = look(pathlib.Path(folder), events, without)
                 is_right = holds is (without == 0)
                 passed, failed = passed + is_right, failed + (not is_right)
-                said = {True: "holds", False: "fails", None: "not seen to its end"}[holds] + (f" without {names[without]}" if without else "")
-                print(f"{'ok    ' if is_right else 'FAILED'} {name} {events:<45} {said:<32} {states:>9} states {time.monotonic() - began:6.1f} s", flush=True)
+                said = {True: "holds", False: "fails", None: "search incomplete"}[holds] + (f" without {names[without]}" if without else "")
+                print(f"{'ok    ' if is_right else 'FAILED'} {name} {events:<56} {said:<38} {states:>9} states {time.monotonic() - began:6.1f} s", flush=True)
                 if holds is False and (options.show or not is_right):
                     print("\n".join(path_to_failure(folder, events, without)))
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
-    print(f"{used.ru_utime + used.ru_stime:.0f} s of a processor")
+    print(f"{used.ru_utime + used.ru_stime:.0f} s of CPU time")
     print(f"{passed} passed, {failed} failed")
     return 1 if failed or not passed else 0
 

@@ -1,4 +1,4 @@
-"""The Debian package on a machine with systemd (in a container): installed, started, used, upgraded, purged."""
+"""Installs, runs, upgrades and purges the Debian package in a container with systemd."""
 import json
 import os
 import pathlib
@@ -29,7 +29,7 @@ def has_engine():
 
 
 class Machine:
-    """`with Machine() as machine:`; `machine("systemctl", "status")` runs there."""
+    """Context manager for a container that runs systemd. Call the object to run a command in the container."""
 
     def __enter__(self):
         run("bash", ROOT / "docker/base-image.sh")
@@ -37,7 +37,7 @@ class Machine:
         self.name = run("docker", "run", "-d", "--cap-add", "SYS_ADMIN", "--security-opt", "seccomp=unconfined", "--security-opt", "apparmor=unconfined",
                         "--cgroupns=private", "--tmpfs", "/run", "--tmpfs", "/run/lock", "-e", "container=docker", image).strip()
         try:
-            wait_until(lambda: self.says("systemctl", "is-system-running") in ("running\n", "degraded\n"), 60, "systemd to be up")
+            wait_until(lambda: self.output_of("systemctl", "is-system-running") in ("running\n", "degraded\n"), 60, "systemd to be up")
         except BaseException:
             self.__exit__()
             raise
@@ -49,7 +49,7 @@ class Machine:
     def __call__(self, *argv):
         return run("docker", "exec", self.name, *argv)
 
-    def says(self, *argv):
+    def output_of(self, *argv):
         return subprocess.run(["docker", "exec", self.name, *argv], capture_output=True, text=True).stdout
 
     def install(self, package):
@@ -58,7 +58,7 @@ class Machine:
 
 
 def make_package(folder, version):
-    """Of the binary that is tested."""
+    """Builds a Debian package from the binary under test and returns its path."""
     build = pathlib.Path(os.environ.get("PERUN_BINARY") or ROOT / "build/release/perun").parent
     run("cpack", "-G", "DEB", "--config", build / "CPackConfig.cmake", "-B", folder, "-D", f"CPACK_PACKAGE_VERSION={version}",
         cwd=folder)
@@ -67,15 +67,15 @@ def make_package(folder, version):
     return package
 
 
-@pytest.mark.skipif(not has_engine(), reason="no Docker engine answers")
-def test_installed_started_upgraded_and_purged(tmp_path):
+@pytest.mark.skipif(not has_engine(), reason="the Docker daemon is not available")
+def test_install_start_upgrade_and_purge(tmp_path):
     with Machine() as machine:
         machine.install(make_package(tmp_path, "0.1.0"))
-        assert "event pipelines that do not stop" in machine("man", "perun") and "--state-dir" in machine("man", "perun")
+        assert "fault-tolerant complex event processing for MQTT" in machine("man", "perun") and "--state-dir" in machine("man", "perun")
         assert "_perun" in machine("bash", "-c", "source /usr/share/bash-completion/completions/perun && complete -p perun")
         enable, look = re.findall(r"^(?:systemctl|perun) .*", (ROOT / "deploy/README.md").read_text(), re.M)
         machine(*enable.split())
-        wait_until(lambda: "ready" in machine.says(*look.split()), 30, "the worker to be ready")
+        wait_until(lambda: "ready" in machine.output_of(*look.split()), 30, "the worker to be ready")
         assert machine("ps", "-o", "user=", "-C", "perun").split() == ["perun", "perun"]
         machine("sh", "-c", "echo 'worker-id: press-line' >>/etc/perun/worker.yaml && systemctl restart perun-worker")
         machine("sh", "-c", """echo '{"name":"g","pipelines":[{"name":"p","source":"stream A = B.from(mq, topic: \\"t\\")"}]}' >/tmp/g.json""")
@@ -85,17 +85,18 @@ def test_installed_started_upgraded_and_purged(tmp_path):
 
         before = machine("systemctl", "show", "-p", "MainPID", "perun-coordinator")
         machine.install(make_package(tmp_path, "0.1.1"))
-        assert machine("systemctl", "show", "-p", "MainPID", "perun-coordinator") != before          # the new one runs
+        # The upgrade restarted the service.
+        assert machine("systemctl", "show", "-p", "MainPID", "perun-coordinator") != before
         assert "worker-id: press-line" in machine("cat", "/etc/perun/worker.yaml")
-        wait_until(lambda: "Running" in machine.says("perun", "get", "pipelines"), 30, "the pipeline to run again")
+        wait_until(lambda: "Running" in machine.output_of("perun", "get", "pipelines"), 30, "the pipeline to run again")
         assert json.loads(machine("perun", "get", "groups", "-o", "json"))["pipeline_groups"][0]["version"] == 1
 
         machine("systemctl", "stop", "perun-coordinator")
-        for command in re.findall(r"`(systemctl [^`]*)`", (ROOT / "docs/runbooks.md").read_text()):
+        for command in re.findall(r"`(systemctl [^`]*)`", (ROOT / "docs/operations/runbooks.md").read_text()):
             _, verb, unit = command.split()
             machine("systemctl", verb, unit)
-            assert machine.says("systemctl", "is-active", unit) == ("inactive\n" if verb == "stop" else "active\n"), command
+            assert machine.output_of("systemctl", "is-active", unit) == ("inactive\n" if verb == "stop" else "active\n"), command
 
         machine("dpkg", "--purge", "perun")
-        assert machine.says("sh", "-c", "ls -d /etc/perun /var/lib/perun /usr/bin/perun; getent passwd perun; pgrep perun") == ""
+        assert machine.output_of("sh", "-c", "ls -d /etc/perun /var/lib/perun /usr/bin/perun; getent passwd perun; pgrep perun") == ""
         assert machine("systemctl", "list-units", "--failed", "--plain", "--no-legend") == ""

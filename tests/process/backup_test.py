@@ -1,4 +1,4 @@
-"""Backups of running clusters, and new clusters out of them, on real processes and a real broker."""
+"""Tests backing up a running cluster and restoring the backup into a new cluster."""
 import hashlib
 import json
 import os
@@ -27,8 +27,8 @@ def about(path, *flags):
     return json.loads(perun("backup", "inspect", path, "-o", "json", *flags))
 
 
-def shown(api):
-    """Everything that users have entered, as the API shows it."""
+def configuration(api):
+    """Returns all user-defined configuration as reported by the API."""
     groups = api.get("pipeline-groups?limit=1000").json["pipeline_groups"]
     constant = ("id", "name", "version", "sources", "created_at")
     return {"connectors": api.get("connectors?limit=1000").json["connectors"], "policy": api.get("scaling-policy").json,
@@ -42,7 +42,7 @@ def epochs(api):
 
 
 def restored(path, coordinators, *flags, workers=1):
-    """A new cluster, not started, whose first coordinator has the backup."""
+    """Returns a new, unstarted cluster with the backup restored into the data directory of its first coordinator."""
     new = Cluster(coordinators=coordinators, workers=workers, broker=False)
     perun("backup", "restore", path, "--data-dir", new.coordinators[0].data_dir, *flags)
     return new
@@ -52,7 +52,7 @@ def wait_running(cluster, group="filters"):
     wait_until(lambda: cluster.api().get(f"pipeline-groups/{group}").json["status"] == "running", 60, f"{group} to run")
 
 
-def test_a_new_cluster_goes_on_with_what_the_broker_holds_though_old_workers_still_run():
+def test_restored_cluster_resumes_broker_sessions_while_old_workers_still_run():
     with Cluster(coordinators=3, workers=2, coordinator_flags=LONG_REIGN) as old:
         path, phrase = old.folder / "c.backup", old.folder / "phrase"
         phrase.write_text(PASSPHRASE + "\n")
@@ -65,29 +65,29 @@ def test_a_new_cluster_goes_on_with_what_the_broker_holds_though_old_workers_sti
                                                 "webhook_url": None}).status == 200
         follower = next(c for c in old.coordinators if c is not old.wait_leader())
         said = perun("backup", "save", path, "--server", follower.url, "--with-secrets", "--passphrase-file", phrase)
-        assert re.fullmatch(rf"{path}: entry \d+, groups: 1, connectors: 1, with secrets, encrypted, {path.stat().st_size} bytes\n", said), said
+        assert re.fullmatch(rf"{path}: log index \d+, groups: 1, connectors: 1, with secrets, encrypted, {path.stat().st_size} bytes\n", said), said
         assert "actor=anonymous secrets=true" in old.wait_leader().process.wait_line("backup_made")
         assert path.stat().st_mode & 0o777 == 0o600 and SECRET.encode() not in path.read_bytes()
-        before, old_epochs = shown(old.api()), epochs(old.api())
+        before, old_epochs = configuration(old.api()), epochs(old.api())
         for coordinator in old.coordinators:
             coordinator.kill()
         sink = Sink(old.broker.port, list(pairs.values()))
         source = Source(old.broker.port, list(pairs), client_id="first").publish(400)
         for worker in old.workers[1:]:
-            worker.kill()                # its part waits at the broker
+            worker.kill()  # The inputs of this worker's pipelines now queue at the broker.
         source.publish(400)
         with restored(path, 3, "--passphrase-file", phrase, workers=2) as new:
             wait_running(new)
-            assert shown(new.api()) == before
+            assert configuration(new.api()) == before
             assert all(epoch > old_epochs[key] + 900_000 for key, epoch in epochs(new.api()).items())
             assert new.api().get("members").json["members"][2]["role"] == "voter"
             source.publish(400).close()
             for topic_in, topic_out in pairs.items():
-                assert wait_until(lambda i=topic_in, o=topic_out: sink.seen(o) == source.expected(i), 60, f"all of {topic_out}")
+                assert wait_until(lambda i=topic_in, o=topic_out: sink.seen(o) == source.expected(i), 60, f"all outputs on {topic_out}")
         sink.close()
 
 
-def test_workers_that_never_stopped_come_back_to_coordinators_that_were_restored():
+def test_running_workers_reconnect_to_a_restored_coordinator():
     with Cluster(coordinators=1, workers=2) as cluster:
         pairs, coordinator, path = deploy_filters(cluster), cluster.coordinators[0], cluster.folder / "c.backup"
         perun("backup", "save", path, "--server", coordinator.url)
@@ -104,26 +104,26 @@ def test_workers_that_never_stopped_come_back_to_coordinators_that_were_restored
         wait_running(cluster)
         source.stop().publish(100).close()
         for topic_in, topic_out in pairs.items():
-            assert wait_until(lambda i=topic_in, o=topic_out: sink.seen(o) == source.expected(i), 60, f"all of {topic_out}")
+            assert wait_until(lambda i=topic_in, o=topic_out: sink.seen(o) == source.expected(i), 60, f"all outputs on {topic_out}")
         sink.close()
         assert coordinator.api.get("pipeline-groups/late").status == 404
         assert wait_until(lambda: any("pipeline=late/p " in line and "state=stopped" in line
-                                      for worker in cluster.workers for line in worker.process.lines[ran[worker.id]:]), 30, "what came after the backup to stop")
+                                      for worker in cluster.workers for line in worker.process.lines[ran[worker.id]:]), 30, "the pipeline deployed after the backup to stop")
 
 
-def test_a_backup_has_every_write_that_was_acknowledged_before_it_and_a_whole_beginning_of_the_others():
+def test_backup_is_a_prefix_of_the_writes_that_includes_all_acknowledged_ones():
     with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=LONG_REIGN) as cluster:
-        is_over, done = threading.Event(), []
+        is_over, written = threading.Event(), []
 
         def write():
             while not is_over.is_set():
-                assert cluster.coordinators[len(done) % 3].api.post("connectors", {"name": f"c{len(done)}", **HTTP}).status == 201
-                done.append(len(done))
+                assert cluster.coordinators[len(written) % 3].api.post("connectors", {"name": f"c{len(written)}", **HTTP}).status == 201
+                written.append(len(written))
         writer = threading.Thread(target=write)
         writer.start()
         for n in range(5):
-            wait_until(lambda n=n: len(done) > 20 * n, 60, "writes")
-            acknowledged = len(done)
+            wait_until(lambda n=n: len(written) > 20 * n, 60, "writes")
+            acknowledged = len(written)
             perun("backup", "save", cluster.folder / f"{n}", "--server", cluster.coordinators[n % 3].url)
             saved = about(cluster.folder / f"{n}")["connectors"]
             assert saved == [f"c{i}" for i in range(len(saved))] and len(saved) >= acknowledged
@@ -131,7 +131,7 @@ def test_a_backup_has_every_write_that_was_acknowledged_before_it_and_a_whole_be
         writer.join()
 
 
-def test_without_secrets_it_says_which_are_missing_and_runs_when_they_are_back():
+def test_backup_without_secrets_lists_them_and_works_once_they_are_supplied():
     with Cluster(coordinators=1, workers=1) as old:
         path = old.folder / "c.backup"
         old.add_mqtt_connector(username="u", password=SECRET)
@@ -145,12 +145,13 @@ def test_without_secrets_it_says_which_are_missing_and_runs_when_they_are_back()
         assert old.api().post("pipeline-groups?wait=9", spec).json["status"] == "running"
         perun("backup", "save", path, "--server", old.coordinators[0].url)
         away = {"connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(free_port()), "username": "u", "password": SECRET}}
-        assert old.api().put("connectors/mq?wait=0", away).status == 200         # so the state has what ran before, too
+        # During an update, the cluster state also holds the previous connector settings.
+        assert old.api().put("connectors/mq?wait=0", away).status == 200
         perun("backup", "save", old.folder / "updating", "--server", old.coordinators[0].url)
         updating = (old.folder / "updating").read_bytes()
         assert SECRET.encode() not in path.read_bytes() + updating and b"env:PERUN_SECRET_WORD" in updating and updating.count(b'"contents":') >= 2
         assert about(path)["missing"] == ["connector mq: password", "program filters/alone"]
-        assert "secrets left out (2): connector mq: password, program filters/alone" in perun("backup", "inspect", path)
+        assert "omitted secrets (2): connector mq: password, program filters/alone" in perun("backup", "inspect", path)
         for part in old.workers + old.coordinators:
             part.kill()
         with restored(path, 1) as new:
@@ -158,7 +159,7 @@ def test_without_secrets_it_says_which_are_missing_and_runs_when_they_are_back()
 
             def errors():
                 return {p["pipeline_name"]: p["error"] or "" for p in new.api().get("pipeline-groups/filters").json["placements"]}
-            wait_until(lambda: "password was left out of the backup" in errors()["shared"] and "parameter `password`" in errors()["alone"], 30, "both to say what is missing")
+            wait_until(lambda: "password was omitted from the backup" in errors()["shared"] and "parameter `password`" in errors()["alone"], 30, "both pipelines to report the missing password")
             params = {"host": "127.0.0.1", "port": str(old.broker.port), "username": "u"}
             refused = new.api().put("connectors/mq", {"connector_type": "mqtt", "params": {**params, "password": "***"}})
             assert (refused.status, refused.json["code"]) == (400, "connector_validation"), refused
@@ -197,8 +198,8 @@ def test_the_path_of_a_webhook_url_is_a_secret():
             assert "pathSecret" not in "".join(part.process.lines)
 
 
-def test_the_commands_of_operating_md_do_what_it_says(tmp_path):
-    text = (ROOT / "docs/operating.md").read_text(encoding="utf-8").split("\n## Backup\n")[1].split("\n## ")[0]
+def test_documented_backup_commands_work(tmp_path):
+    text = (ROOT / "docs/operations/backup.md").read_text(encoding="utf-8")
     commands = "".join(re.findall(r"^```\n(.*?)^```$", text, re.M | re.S)).splitlines()
     (tmp_path / "passphrase").write_text(PASSPHRASE + "\n")
     with Cluster(coordinators=1, workers=0, broker=False) as cluster:
@@ -211,7 +212,7 @@ def test_the_commands_of_operating_md_do_what_it_says(tmp_path):
     begun = Process("restored", [binary(), *commands[-1].split()[1:], "--port", port], tmp_path, cwd=tmp_path)
     begun.start()
     api = Api(f"http://127.0.0.1:{port}")
-    wait_until(lambda: api.get("connectors").json["connectors"][0]["name"] == "kept", 30, "the new group")
+    wait_until(lambda: api.get("connectors").json["connectors"][0]["name"] == "kept", 30, "the restored cluster")
     begun.stop()
 
 
@@ -220,40 +221,40 @@ def sealed(text):
 
 
 DAMAGES = {
-    "it is empty": lambda whole: b"",
-    "it is no backup of perun": lambda whole: b"PK" + whole,
-    "it was cut off": lambda whole: whole[:-1],
-    "it was cut off: use": lambda whole: whole[:40],
-    "its checksum is wrong": lambda whole: whole[:len(whole) // 2] + bytes([whole[len(whole) // 2] ^ 1]) + whole[len(whole) // 2 + 1:],
-    "it is damaged": lambda whole: whole + b"\n",
-    "older perun (format 6,": lambda whole: sealed(re.sub(rb'"format":\d+', b'"format":6', whole[:-65])),
-    "perun 99.0.0 has made it, which is newer": lambda whole: sealed(re.sub(rb'"version":"[^"]*"', b'"version":"99.0.0"',
-                                                                            re.sub(rb'"format":\d+', b'"format":999', whole[:-65], count=1), count=1)),
+    "the file is empty": lambda data: b"",
+    "the file is not a perun backup": lambda data: b"PK" + data,
+    "the backup is truncated": lambda data: data[:-1],
+    "the backup is truncated. Use": lambda data: data[:40],
+    "checksum mismatch": lambda data: data[:len(data) // 2] + bytes([data[len(data) // 2] ^ 1]) + data[len(data) // 2 + 1:],
+    "the backup is damaged": lambda data: data + b"\n",
+    "older perun (format 6,": lambda data: sealed(re.sub(rb'"format":\d+', b'"format":6', data[:-65])),
+    "created by perun 99.0.0, which is newer": lambda data: sealed(re.sub(rb'"version":"[^"]*"', b'"version":"99.0.0"',
+                                                                            re.sub(rb'"format":\d+', b'"format":999', data[:-65], count=1), count=1)),
 }
 
 
-def test_what_is_no_sound_backup_or_would_be_overwritten_is_refused_by_name():
+def test_invalid_backups_and_overwrites_are_rejected():
     with Cluster(coordinators=1, workers=0, broker=False) as cluster:
         url, folder = cluster.coordinators[0].url, cluster.folder
         path, phrase, other, short = folder / "c.backup", folder / "phrase", folder / "other", folder / "short"
         for file, text in ((phrase, PASSPHRASE), (other, "another one"), (short, "short")):
             file.write_text(text + "\n")
         perun("backup", "save", path, "--server", url)
-        assert "is there already: --force replaces it" in perun("backup", "save", path, "--server", url, code=1)
+        assert "already exists; use --force to overwrite it" in perun("backup", "save", path, "--server", url, code=1)
         perun("backup", "save", path, "--server", url, "--force")
-        whole = path.read_bytes()
+        data = path.read_bytes()
         for message, damage in DAMAGES.items():
-            (folder / "bad").write_bytes(damage(whole))
+            (folder / "bad").write_bytes(damage(data))
             for command in (["inspect"], ["restore", "--data-dir", folder / "never"]):
                 assert f"{folder / 'bad'}: " in (said := perun("backup", *command, folder / "bad", code=1)) and message in said, (message, said)
         assert not (folder / "never").exists()
-        assert "go together" in perun("backup", "save", folder / "s", "--server", url, "--with-secrets", code=2)
+        assert "must be used together" in perun("backup", "save", folder / "s", "--server", url, "--with-secrets", code=2)
         assert "at least 8" in perun("backup", "save", folder / "s", "--server", url, "--with-secrets", "--passphrase-file", short, code=1)
         perun("backup", "save", folder / "s", "--server", url, "--with-secrets", "--passphrase-file", phrase)
-        assert "--passphrase-file shows what is in it" in perun("backup", "inspect", folder / "s")
-        assert "another passphrase" in perun("backup", "inspect", folder / "s", "--passphrase-file", other, code=1)
-        assert "--passphrase-file names" in perun("backup", "restore", folder / "s", "--data-dir", folder / "never", code=1)
+        assert "use --passphrase-file to list its contents" in perun("backup", "inspect", folder / "s")
+        assert "a different passphrase" in perun("backup", "inspect", folder / "s", "--passphrase-file", other, code=1)
+        assert "Provide its passphrase with --passphrase-file" in perun("backup", "restore", folder / "s", "--data-dir", folder / "never", code=1)
         own = cluster.coordinators[0].data_dir
-        assert "has the log of coordinator 1 already: name a new folder" in perun("backup", "restore", path, "--data-dir", own, code=1)
-        assert "neither empty nor the data directory" in perun("backup", "restore", path, "--data-dir", folder, code=1)
+        assert "already contains the log of coordinator 1; specify a new or empty directory" in perun("backup", "restore", path, "--data-dir", own, code=1)
+        assert "is not empty and is not a perun data directory" in perun("backup", "restore", path, "--data-dir", folder, code=1)
         assert not list(folder.glob("*.backup.*"))

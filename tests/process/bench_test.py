@@ -1,4 +1,4 @@
-"""The benchmarks that stand on the harness and the drills still run with them. Their figures are judged elsewhere."""
+"""Smoke tests for the benchmarks that use the test harness and the drills. Performance is not checked here."""
 import shutil
 
 import pytest
@@ -6,45 +6,45 @@ import pytest
 from bench import cluster, control, dashboard, failover, sizing, standby
 
 
-def test_the_benchmark_of_failovers_runs(monkeypatch):
+def test_failover_benchmark_runs(monkeypatch):
     monkeypatch.setattr(failover, "SCENARIOS", [(scenario, prefix, n, 1) for scenario, prefix, n, _ in failover.SCENARIOS])
     rows = {row["name"]: row for row in failover.run(quick=True)}
     for prefix in ("w_kill", "w_frozen", "w_drain"):
         assert rows[f"{prefix}.published"]["value"] > 0 and rows[f"{prefix}.lost"]["value"] == 0
 
 
-def test_the_benchmark_of_a_cluster_runs(monkeypatch):
+def test_cluster_benchmark_runs(monkeypatch):
     monkeypatch.setattr(cluster, "KILLS_QUICK", 2)
     rows = {row["name"]: row for row in cluster.run(quick=True)}
     assert rows["deploy_200_s"]["n"] == 3 and rows["worker_failover_ms.p50"]["n"] == rows["leader_failover_ms.p50"]["n"] == 2
 
 
-def test_the_benchmark_of_standbys_runs(monkeypatch):
-    monkeypatch.setattr(standby, "QUICK", {"kills": 1, "freezes": 1, "seconds": 0.1, "rounds": 1, "copies": 1, "state_mb": 2, "crowd": 3, "crowds": 1})
+def test_standby_benchmark_runs(monkeypatch):
+    monkeypatch.setattr(standby, "QUICK", {"kills": 1, "freezes": 1, "seconds": 0.1, "rounds": 1, "snapshots": 1, "state_mb": 2, "pipelines": 3, "mass_failover_rounds": 1})
     for rate in ("RATE", "LATENCY_RATE", "CPU_RATE"):
         monkeypatch.setattr(standby, rate, 200)
-    monkeypatch.setattr(standby, "IS_PATIENT", True)
+    monkeypatch.setattr(standby, "RELAXED_TIMEOUTS", True)
     monkeypatch.setattr(standby, "FAULTS", standby.FAULTS[:2])
     rows = {row["name"]: row for row in standby.run(quick=True)}
     assert [row["value"] for name, row in rows.items() if name.endswith("_lost")] == [0] * 8
-    assert rows["crowd_3.results_after_ms.p99"]["n"] == 3 and rows["cpu.both_to_alone"]["value"] > 0
+    assert rows["mass_failover_3.results_after_ms.p99"]["n"] == 3 and rows["cpu.both_to_alone"]["value"] > 0
 
 
-def test_the_benchmark_of_sizes_runs(monkeypatch):
+def test_sizing_benchmark_runs(monkeypatch):
     monkeypatch.setattr(sizing, "QUICK", (20, 1000, 1000, 5))
     rows = {row["name"]: row["value"] for row in sizing.run(quick=True)}
     assert rows["filter_us_per_event"] > 0 and rows["state_dir_bytes_per_event"] > rows["payload_bytes"] and rows["log_entries_for_events"] == 0
 
 
-def test_the_benchmark_of_the_dashboard_runs(monkeypatch):
+def test_dashboard_benchmark_runs(monkeypatch):
     monkeypatch.setattr(dashboard, "QUICK", (8, 1, 1))
     monkeypatch.setattr(dashboard, "SCREENS", ["pipelines"])
     rows = {row["name"]: row["value"] for row in dashboard.run(quick=True)}
     assert rows["longest_task_ms.loss"] > 0 and rows["all_screens_unpacked_kib"] > 0
 
 
-@pytest.mark.skipif(not shutil.which("etcd") or not shutil.which("wrk"), reason="etcd-server and wrk are installed for benchmarks only: .ci/install bench")
-def test_the_benchmark_of_the_control_plane_runs(monkeypatch):
+@pytest.mark.skipif(not shutil.which("etcd") or not shutil.which("wrk"), reason="requires etcd and wrk; install them with .ci/install bench")
+def test_control_plane_benchmark_runs(monkeypatch):
     monkeypatch.setattr(control, "QUICK", {"rounds": 1, "kills": 1, "restarts": 1, "minutes": 0.02, "commands_s": 1})
     monkeypatch.setattr(control, "ENTRIES", 100)
     for costly in ("commands", "memory"):

@@ -1,4 +1,4 @@
-"""A broker that is not there: pipelines wait, say so wherever one may look, try again with growing pauses and jitter, and recover by themselves."""
+"""Tests how pipelines handle broker outages, rejected outputs and invalid inputs."""
 import base64
 import json
 import re
@@ -18,8 +18,8 @@ from tests.process.conftest import filter_program
 QUICK = ["--heartbeat-interval", "1"]
 
 
-def shown(cluster):
-    """The pipeline p as its worker shows it."""
+def worker_view(cluster):
+    """Returns the status of pipeline p from the worker API."""
     return {p["name"]: p for p in cluster.workers[0].api.get("/api/v1/pipelines").json["pipelines"]}["p"]
 
 
@@ -39,7 +39,7 @@ def assert_all_comes_out(cluster, count=200):
     assert (result["lost"], result["doubled"], result["received"]) == ([], [], count // 2)
 
 
-def test_a_pipeline_says_that_its_broker_is_down_and_comes_back_by_itself():
+def test_pipeline_reports_a_broker_outage_and_recovers():
     with Cluster(coordinators=1, workers=1, coordinator_flags=QUICK) as cluster:
         cluster.broker.process.terminate()
         cluster.add_mqtt_connector()
@@ -47,9 +47,10 @@ def test_a_pipeline_says_that_its_broker_is_down_and_comes_back_by_itself():
         answer = cluster.api().post("pipeline-groups?wait=0.2", spec)
         assert answer.status == 201 and answer.json["status"] == "deploying"
         refused = f"broker 127.0.0.1:{cluster.broker.port}: connection refused"
-        assert wait_until(lambda: shown(cluster)["error"], 5, "the worker to say why") == refused and shown(cluster)["status"] == "starting"
+        assert wait_until(lambda: worker_view(cluster)["error"], 5, "the worker to report the error") == refused and worker_view(cluster)["status"] == "starting"
         told_of = lambda: [h for p in cluster.api().get("metrics").json["pipelines"] for h in p["connector_health"] if h["last_error"]]
-        seen = wait_until(told_of, 5, "the coordinator to know")[0]          # the first heartbeat may be older than the connection
+        # The first heartbeat may have been sent before the first connection attempt.
+        seen = wait_until(told_of, 5, "the coordinator to report the error")[0]
         assert (seen["connector_name"], seen["connected"], seen["last_error"]) == ("mq", False, refused)
         assert "connected=false" in cluster.workers[0].process.wait_line("connector state changed")
         metrics = cluster.workers[0].api.get("/metrics").body.decode()
@@ -57,19 +58,20 @@ def test_a_pipeline_says_that_its_broker_is_down_and_comes_back_by_itself():
         assert 'perun_pipeline_mqtt_connected{group="g",pipeline="p",connector="mq"} 0' in metrics
         cluster.broker.start()
         wait_until(lambda: cluster.api().get("pipeline-groups/g").json["status"] == "running", 10, "the pipeline to run")
-        assert shown(cluster)["error"] is None
+        assert worker_view(cluster)["error"] is None
         assert_all_comes_out(cluster)
-        cluster.broker.process.terminate()                       # now while it runs
-        wait_until(lambda: shown(cluster)["error"] is not None and not health(cluster)["connected"], 5, "the outage to be told")
+        cluster.broker.process.terminate()  # Repeat the outage while the pipeline is running.
+        wait_until(lambda: worker_view(cluster)["error"] is not None and not health(cluster)["connected"], 5, "the outage to be reported")
         placement = cluster.api().get("pipeline-groups/g").json["placements"][0]
-        assert (placement["worker_id"], placement["epoch"]) == ("w1", 1)            # nobody moves it for that
+        assert (placement["worker_id"], placement["epoch"]) == ("w1", 1)  # The outage does not trigger a migration.
         cluster.broker.start()
-        wait_until(lambda: health(cluster)["connected"] and shown(cluster)["status"] == "running", 10, "it to be over")
+        wait_until(lambda: health(cluster)["connected"] and worker_view(cluster)["status"] == "running", 10, "the pipeline to reconnect")
         assert_all_comes_out(cluster)
 
 
 def told(coordinator):
-    """What a coordinator says of group g, and of its instances: (worker, status, error) in the group and in the topology."""
+    """Returns the status of group g, followed by two lists of (worker, status, error) for its pipelines. The first list
+    comes from the group API and the second from the topology API."""
     group = coordinator.api.get("pipeline-groups/g").json
     seen = [[(p["worker_id"], p["status"], p["error"]) for p in placements]
             for placements in (group["placements"], coordinator.api.get("topology").json["groups"][0]["pipelines"])]
@@ -81,45 +83,45 @@ def expected(status, placement_status, error):
     return [status, rows, rows]
 
 
-def test_every_coordinator_says_that_the_broker_is_away_and_that_it_is_back():
+def test_every_coordinator_reports_a_broker_outage_and_the_recovery():
     with Cluster(coordinators=3, workers=2, coordinator_flags=LONG_REIGN) as cluster:
         cluster.add_mqtt_connector()
         spec = {"name": "g", "pipelines": [{"name": f"p{n}", "source": filter_program(f"in/{n}", f"out/{n}")} for n in range(4)]}
         assert cluster.api().post("pipeline-groups", spec).json["status"] == "running"
         running = expected("running", "Running", None)
         for coordinator in cluster.coordinators:
-            wait_until(lambda c=coordinator: told(c) == running, 10, "all to be seen running")
+            wait_until(lambda c=coordinator: told(c) == running, 10, "all pipelines to be reported as running")
         since = cluster.api().get("events?limit=1000").json["last_index"]
         for _ in range(2):
             cluster.broker.process.terminate()
             refused = f"broker 127.0.0.1:{cluster.broker.port}: connection refused"
             away = expected("deploying", "Deploying", refused)
             for coordinator in cluster.coordinators:
-                wait_until(lambda c=coordinator: told(c) == away, 10, f"{coordinator.name} to say that the broker is away")
+                wait_until(lambda c=coordinator: told(c) == away, 10, f"{coordinator.name} to report the broker outage")
                 assert coordinator.api.get("summary").json["active_pipeline_groups"] == 0
                 metrics = coordinator.api.get("/metrics").body.decode()
                 assert 'perun_cluster_placements{status="Deploying"} 4' in metrics and 'perun_cluster_pipeline_groups{status="deploying"} 1' in metrics
                 wait_until(lambda c=coordinator: all(h["last_error"] == refused and not h["connected"] for p in c.api.get("metrics").json["pipelines"]
-                                                     for h in p["connector_health"]), 10, f"{coordinator.name} to know it of every connector")
+                                                     for h in p["connector_health"]), 10, f"{coordinator.name} to report the error for every connector")
             cluster.broker.start()
             for coordinator in cluster.coordinators:
-                wait_until(lambda c=coordinator: told(c) == running, 20, f"{coordinator.name} to see it recovered")
+                wait_until(lambda c=coordinator: told(c) == running, 20, f"{coordinator.name} to report the recovery")
         events = cluster.api().get(f"events?since={since}&limit=1000").json["events"]
         kinds = [(e["kind"], e["subject"]["id"]) for e in events]
         for n in range(4):
             assert kinds.count(("placement_waiting", f"g/p{n}")) == 2 and kinds.count(("placement_running", f"g/p{n}")) == 2, kinds
-        assert {kind for kind, _ in kinds} == {"placement_waiting", "placement_running"}              # nobody moved
+        assert {kind for kind, _ in kinds} == {"placement_waiting", "placement_running"}  # No pipeline was migrated.
         assert all(e["why"] for e in events if e["kind"] == "placement_waiting")
         assert cluster.api().get("migrations").json["migrations"] == []
-        assert any("pipelines do not reach a connector" in line for c in cluster.coordinators for line in c.process.lines)
+        assert any("pipelines are waiting for an unreachable connector" in line for c in cluster.coordinators for line in c.process.lines)
 
 
 def desired_index(worker):
-    """Of the last change to what it shall run."""
+    """Returns the Raft index of the latest assignments that the worker has applied."""
     return next(float(line.split()[1]) for line in worker.api.get("/metrics").body.decode().split("\n") if line.startswith("perun_worker_desired_index "))
 
 
-def test_what_only_the_workers_know_stands_in_files_of_one_folder(tmp_path):
+def test_secret_files_are_read_only_from_the_secrets_directory(tmp_path):
     (tmp_path / "secrets").mkdir()
     (tmp_path / "outside").write_text("mqtt://127.0.0.1:1")
     with Cluster(coordinators=1, workers=1, worker_flags=["--secrets-dir", str(tmp_path / "secrets")]) as cluster:
@@ -132,7 +134,7 @@ def test_what_only_the_workers_know_stands_in_files_of_one_folder(tmp_path):
         assert "there is no file" in answer["not_running"][0]["error"], answer
 
 
-def test_a_worker_that_is_cut_from_the_broker_loses_its_pipelines_to_one_that_is_not():
+def test_pipelines_migrate_away_from_a_worker_that_cannot_reach_the_broker():
     cluster = Cluster(coordinators=3, workers=2, coordinator_flags=LONG_REIGN)
     bridge = Bridge(cluster.broker.port).open()
     for worker, port in zip(cluster.workers, (bridge.port, cluster.broker.port)):
@@ -147,14 +149,15 @@ def test_a_worker_that_is_cut_from_the_broker_loses_its_pipelines_to_one_that_is
         bridge.cut()
         moved = ["running", *2 * [[("w2", "Running", None)] * 4]]
         for coordinator in cluster.coordinators:
-            wait_until(lambda c=coordinator: told(c) == moved, 20, f"{coordinator.name} to see all of them on w2")
+            wait_until(lambda c=coordinator: told(c) == moved, 20, f"{coordinator.name} to report all pipelines on w2")
         source.publish(400)
         source.wait_acked()
         sink.wait_distinct(400)
         sink.wait_quiet()
         result = compare(source, sink, {f"in/{n}": f"out/{n}" for n in range(4)})
         assert (result["lost"], result["foreign"], result["expected"]) == ([], [], 400)
-        assert len(result["doubled"]) <= 2 * INFLIGHT, result        # what the cut left unacknowledged comes again
+        # Inputs that were unacknowledged at the disconnect are redelivered.
+        assert len(result["doubled"]) <= 2 * INFLIGHT, result
         source.close()
         sink.close()
         records = cluster.api().get("migrations").json["migrations"]
@@ -162,21 +165,24 @@ def test_a_worker_that_is_cut_from_the_broker_loses_its_pipelines_to_one_that_is
             (name, "w1", "w2", "connector_failure", "completed") for name in ("p0", "p2")]
         assert cluster.api().get("workers/w1").json["status"] == "ready"
         since, asked = cluster.api().get("events?last=1").json["last_index"], desired_index(cluster.workers[0])
-        cluster.broker.process.terminate()                       # now for all: w1, which has nothing, is asked, but nothing moves
-        wait_until(lambda: told(cluster.coordinators[0])[0] == "deploying", 20, "the outage to be seen")
-        wait_until(lambda: desired_index(cluster.workers[0]) > asked, 30, "a trial")
+        # Now no worker can reach the broker. The idle worker w1 probes it, but no pipeline may move.
+        cluster.broker.process.terminate()
+        wait_until(lambda: told(cluster.coordinators[0])[0] == "deploying", 20, "the outage to be reported")
+        wait_until(lambda: desired_index(cluster.workers[0]) > asked, 30, "w1 to probe the broker")
         cluster.broker.start()
-        wait_until(lambda: told(cluster.coordinators[0]) == moved, 30, "all to run again where they were")
-        assert len(cluster.api().get("migrations").json["migrations"]) == 2                   # a trial in vain leaves nothing behind
+        wait_until(lambda: told(cluster.coordinators[0]) == moved, 30, "all pipelines to resume on the same worker")
+        # Failed probes are not recorded as migrations.
+        assert len(cluster.api().get("migrations").json["migrations"]) == 2
         kinds = [(e["kind"], e["subject"]["id"]) for e in cluster.api().get(f"events?since={since}&limit=1000").json["events"]]
         assert sorted(kinds) == [(kind, f"g/p{n}") for kind in ("placement_running", "placement_waiting") for n in range(4)], kinds
 
 
-def test_a_trial_that_gets_no_further_than_tcp_stops_nothing_and_the_pipeline_stays_where_it_was():
+def test_probe_that_fails_after_the_tcp_connect_does_not_move_the_pipeline():
     cluster = Cluster(coordinators=1, workers=2)
     bridge = Bridge(cluster.broker.port).open()
     for worker, port, scheme in zip(cluster.workers, (bridge.port, cluster.broker.port), ("mqtt", "mqtts")):
-        worker.prefix = ["env", f"PERUN_SECRET_URL={scheme}://127.0.0.1:{port}"]         # the second one speaks TLS to a plain port
+        # The second worker uses TLS on a plaintext port, so its handshake fails.
+        worker.prefix = ["env", f"PERUN_SECRET_URL={scheme}://127.0.0.1:{port}"]
     with cluster:
         cluster.add_mqtt_connector(url="env:PERUN_SECRET_URL")
         pipelines = [{"name": f"p{n}", "source": filter_program(f"in/{n}", f"out/{n}"), "worker_affinity": "w1"} for n in range(3)]
@@ -184,8 +190,9 @@ def test_a_trial_that_gets_no_further_than_tcp_stops_nothing_and_the_pipeline_st
         bridge.cut()
         placements = lambda: cluster.api().get("pipeline-groups/g").json["placements"]
         trials = lambda: set(re.findall(r"pipeline=g/(p\d) \S+ (epoch=\d+) state=starting", "\n".join(cluster.workers[1].process.lines)))
-        wait_until(lambda: len(trials()) >= 3, 30, "three trials")
-        assert len({name for name, _ in trials()}) == 1, trials()      # one goes first, and its pauses are those of all
+        wait_until(lambda: len(trials()) >= 3, 30, "three probes")
+        # Only one pipeline probes the broker, and its backoff applies to the other pipelines too.
+        assert len({name for name, _ in trials()}) == 1, trials()
         assert {p["epoch"] for p in placements()} == {1}, placements()
         assert {(p["worker_id"], p["status"]) for p in placements()} == {("w1", "Deploying")}
         events = cluster.api().get("events?limit=1000").json["events"]
@@ -194,15 +201,15 @@ def test_a_trial_that_gets_no_further_than_tcp_stops_nothing_and_the_pipeline_st
         explained = cluster.api().post("explain", {"name": "x", "pipelines": [pipelines[0]]}).json["placements"][0]["candidates"]
         first, second = ({u["connector"]: u["error"] for u in c["unreached"]} for c in explained)
         assert first == {"mq": f"broker 127.0.0.1:{bridge.port}: connection refused"} and set(second) <= {"mq"}, explained
-        assert "connector mq unreachable from here since 20" in explained[0]["reason"] and first["mq"] in explained[0]["reason"]
+        assert "connector mq unreachable from this worker since 20" in explained[0]["reason"] and first["mq"] in explained[0]["reason"]
         bridge.open()
         back = ["running", *2 * [[("w1", "Running", None)] * 3]]
-        wait_until(lambda: told(cluster.coordinators[0]) == back, 30, "all to run again where they were")
+        wait_until(lambda: told(cluster.coordinators[0]) == back, 30, "all pipelines to resume on the same worker")
         bridge.cut()
 
 
 class Refusing:
-    """A port that closes every connection at once and notes when each came."""
+    """A TCP server that records the time of each connection and closes it immediately."""
 
     def __init__(self):
         self.times = []
@@ -223,7 +230,7 @@ class Refusing:
         return [b - a for a, b in zip(self.times, self.times[1:])]
 
 
-def test_attempts_get_rarer_and_are_spread():
+def test_reconnects_use_backoff_with_jitter():
     with Cluster(coordinators=1, workers=1, broker=False) as cluster:
         ports = [Refusing(), Refusing()]
         for n, port in enumerate(ports):
@@ -232,15 +239,16 @@ def test_attempts_get_rarer_and_are_spread():
         pipelines = [{"name": f"p{n}", "source": filter_program("a", "b").replace("mq,", f"mq{n},")} for n in range(2)]
         began = time.monotonic()
         assert cluster.api().post("pipeline-groups?wait=0", {"name": "g", "pipelines": pipelines}).status == 201
-        wait_until(lambda: all(len(p.times) >= 11 for p in ports), what="six attempts each")       # one asks for MQTT 5, and at once for 3.1.1
-        for port in ports:                                       # a pause is half to all of 0.1, 0.2, 0.4, 0.8 and 1 s
+        # Each attempt opens two connections, first with MQTT 5 and then with MQTT 3.1.1.
+        wait_until(lambda: all(len(p.times) >= 11 for p in ports), what="six attempts each")
+        for port in ports:  # The delays are 50% to 100% of 0.1, 0.2, 0.4, 0.8 and 1 s.
             assert port.times[10] - began >= sum(min(0.1 * 2 ** n, 1.0) / 2 for n in range(5)), port.gaps()
         assert [round(g, 3) for g in ports[0].gaps()] != [round(g, 3) for g in ports[1].gaps()]
         for port in ports:
             port.listener.close()
 
 
-def test_a_broker_that_refuses_an_output_is_quoted_and_the_output_counted(tmp_path):
+def test_output_rejected_by_the_broker_is_logged_and_counted(tmp_path):
     (tmp_path / "acl").write_text("topic readwrite in/#\ntopic readwrite out/#\n")
     tmp_path.chmod(0o755)
     for client in ("native", "paho"):
@@ -254,16 +262,18 @@ def test_a_broker_that_refuses_an_output_is_quoted_and_the_output_counted(tmp_pa
             assert_all_comes_out(cluster)
             worker = cluster.workers[0]
             worker.process.wait_line("output refused pipeline=g/p connector=mq topic=kept/out reason=\"not authorized\" not_shown=")
-            wait_until(lambda: 'perun_pipeline_errors_total{group="g",pipeline="p",reason="publish"} 100\n' in worker.api.get("/metrics").body.decode(), 5, "all to be counted")
-            assert len([line for line in worker.process.lines if "output refused" in line]) < 50             # one a second, not one an event
+            wait_until(lambda: 'perun_pipeline_errors_total{group="g",pipeline="p",reason="publish"} 100\n' in worker.api.get("/metrics").body.decode(), 5, "all publish errors to be counted")
+            # The message is rate-limited to one per second.
+            assert len([line for line in worker.process.lines if "output refused" in line]) < 50
             assert 'perun_pipeline_events_unaccounted{group="g",pipeline="p"} 0\n' in worker.api.get("/metrics").body.decode()
 
 
 @pytest.mark.parametrize("qos", [0, 1])
-def test_more_inputs_than_can_wait_do_not_hide_the_answers_that_they_wait_for(qos):
-    """50 MB stand in front of the broker's first PUBACK. Of QoS 1 none is lost; what is lost of QoS 0 is counted and said."""
+def test_input_overflow_does_not_block_output_acks(qos):
+    """The broker sends 50 MB of inputs before its first PUBACK. No QoS 1 input may be lost. Dropped QoS 0 inputs must
+    be counted and logged."""
     count, payload = 500, json.dumps({"x": "x" * 100_000})
-    patience = ["--ping-misses", "600"]                      # the worker is frozen for as long as they take to publish
+    patience = ["--ping-misses", "600"]  # The worker must not time out while it is frozen during publishing.
     with Cluster(coordinators=1, workers=1, coordinator_flags=["--heartbeat-timeout", "600", *patience], worker_flags=patience, is_patient=False) as cluster:
         cluster.add_mqtt_connector(inflight="1000", window="2", answer_ms="60000")
         source = f'stream S = E.from(mq, topic: "in", qos: {qos}).emit(n: 1).to(mq, topic: "out", qos: 1)'
@@ -279,7 +289,7 @@ def test_more_inputs_than_can_wait_do_not_hide_the_answers_that_they_wait_for(qo
 
         def dropped():
             return int(re.search(r'^perun_pipeline_errors_total.*reason="state"} (\d+)', worker.api.get("/metrics").body.decode(), re.M)[1])
-        wait_until(lambda: len(arrived) + dropped() == count, 60, "each input to come out or be counted")
+        wait_until(lambda: len(arrived) + dropped() == count, 60, "every input to be processed or counted as dropped")
         assert (dropped() > 0) == (qos == 0)
         if qos == 0:
             worker.process.wait_line("inputs_dropped")
@@ -287,7 +297,7 @@ def test_more_inputs_than_can_wait_do_not_hide_the_answers_that_they_wait_for(qo
         device.loop_stop()
 
 
-def test_an_output_on_which_its_broker_hangs_up_is_given_up_and_moves_nothing():
+def test_output_that_makes_the_broker_disconnect_is_dropped_without_a_migration():
     for client in ("native", "paho"):
         cluster = Cluster(coordinators=1, workers=2)
         with open(cluster.broker.config, "a", encoding="utf-8") as config:
@@ -301,14 +311,15 @@ def test_an_output_on_which_its_broker_hangs_up_is_given_up_and_moves_nothing():
             source = Source(cluster.broker.port, ["in/0"])
             source.client.publish("in/0", json.dumps({"event_type": "SensorReading", "x": "x" * 1200}), qos=1)
             worker = next(worker for worker in cluster.workers if worker.id == home["worker_id"])
-            worker.process.wait_line('topic=twice reason="the broker hangs up on it', 20)
+            worker.process.wait_line('topic=twice reason="the broker disconnects on this output', 20)
             source.close()
             assert_all_comes_out(cluster)
             assert cluster.api().get("pipeline-groups/g").json["placements"][0]["epoch"] == home["epoch"]
 
 
-def test_injected_events_are_what_they_are_by_the_broker():
-    """Numbers keep their kind and all their digits on the way through coordinator and worker, one by one and in batches."""
+def test_injected_events_produce_the_same_outputs_as_mqtt_events():
+    """Numbers keep their type and precision through the coordinator and worker APIs, both for single events and for
+    batches."""
     with Cluster(coordinators=1, workers=1, coordinator_flags=QUICK) as cluster:
         cluster.add_mqtt_connector()
         program = 'stream S = E.from(mq, topic: "in").emit(half: x * 0.5, sum: x + 1, kind: type_of(x), big: big + 1, d: d).to(mq, topic: "out")\n'
@@ -322,7 +333,7 @@ def test_injected_events_are_what_they_are_by_the_broker():
         answers = [api.post("pipeline-groups/g/inject", one), api.post("pipeline-groups/g/inject-batch", '{"events":[%s]}' % one),
                    api.post("pipeline-groups/g/inject-batch", {"events_text": '{"event_type":"E",%s' % fields[1:]}),
                    api.post("pipeline-groups/g/inject-batch", {"events_text": "E { x: 7.0, big: 9007199254740993, d: { a: [1e2, -0, 2.50] } }"})]
-        worker, pipeline_id = cluster.workers[0].api, shown(cluster)["id"]
+        worker, pipeline_id = cluster.workers[0].api, worker_view(cluster)["id"]
         answers += [worker.post(f"{pipeline_id}/events", one), worker.post(f"{pipeline_id}/events-batch", '{"events":[%s]}' % one)]
         source = Source(cluster.broker.port, ["in"])
         source.client.publish("in", fields, qos=1)
@@ -335,7 +346,7 @@ def test_injected_events_are_what_they_are_by_the_broker():
         sink.close()
 
 
-def test_undecodable_inputs_are_counted_published_and_stop_nothing():
+def test_undecodable_inputs_become_dead_letters_and_the_pipeline_continues():
     with Cluster(coordinators=1, workers=1, coordinator_flags=QUICK) as cluster:
         cluster.add_mqtt_connector(dead_letter_topic="dead/default")
         spec = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0")}]}
@@ -343,7 +354,7 @@ def test_undecodable_inputs_are_counted_published_and_stop_nothing():
         routed = {"name": "h", "dead_letter": {"connector": "mq", "topic": "dead/h"}, "pipelines": [{"name": "q", "source": filter_program("in/1", "out/1")}]}
         assert cluster.api().post("pipeline-groups", routed).json["status"] == "running"
         letters = []
-        sink = Sink(cluster.broker.port, ["dead/#"])     # waits for the subscription
+        sink = Sink(cluster.broker.port, ["dead/#"])  # The constructor waits for the SUBACK.
         sink.client.message_callback_add("dead/#", lambda _c, _d, message: letters.append((message.topic, json.loads(message.payload))))
         bad = [("malformed_json", b"no json"), ("malformed_json", b""), ("not_an_object", b"[1]"), ("invalid_utf8", b'{"event_type":"SensorReading","x":"\xff"}'),
                ("too_deep", b'{"a":' + b"[" * 70 + b"]" * 70 + b"}")]
@@ -358,7 +369,7 @@ def test_undecodable_inputs_are_counted_published_and_stop_nothing():
             assert {(one["topic"], one["pipeline"], one["worker"], one["truncated"]) for one in found} == {(topic, pipeline, "w1", False)}
         large = b'{"event_type":"SensorReading","temperature":60,"x":"%s"}' % (b"x" * (1 << 20))
         source.client.publish("in/0", large, qos=1)
-        wait_until(lambda: len(letters) == 2 * len(bad) + 1, 20, "the dead letter of what is too large")
+        wait_until(lambda: len(letters) == 2 * len(bad) + 1, 20, "the dead letter for the oversized input")
         assert (letters[-1][0], letters[-1][1]["reason"], letters[-1][1]["truncated"]) == ("dead/default", "too_large", True)
         assert base64.b64decode(letters[-1][1]["payload"]) == large[:65536]
         source.close()
@@ -379,7 +390,7 @@ stream First = In.distinct(seq).emit(seq).to(mq, topic: "out/first")
 '''
 
 
-def test_inputs_that_come_again_after_a_cut_count_once_and_their_outputs_are_not_lost():
+def test_inputs_redelivered_after_a_disconnect_count_once():
     cluster = Cluster(coordinators=1, workers=2)
     bridge = Bridge(cluster.broker.port).open()
     with cluster:
@@ -390,7 +401,7 @@ def test_inputs_that_come_again_after_a_cut_count_once_and_their_outputs_are_not
             sink.wait_distinct(sink.distinct() + 300)
             bridge.cut()
             bridge.open()
-            if turn % 4 == 3:                                    # a move takes along what may come again
+            if turn % 4 == 3:  # A migration must also transfer the deduplication window.
                 old = cluster.placements()["g/p"][0]
                 assert cluster.api().post(f"workers/{old}/drain?wait=9", {}).json["status"] == "drained"
                 assert cluster.api().post(f"workers/{old}/undrain", {}).status == 200

@@ -1,4 +1,5 @@
-"""Workers die on the other brokers, which have the settings that they are installed with. PERUN_KILLS sets how many die (3)."""
+"""Tests worker failover on ejabberd and RabbitMQ with default settings. PERUN_KILLS sets the number of kills (default
+3)."""
 import os
 import pathlib
 
@@ -12,7 +13,9 @@ from tests.process.standby_test import standby, wait_in_sync
 from tests.process.state_test import PROGRAM, Results, expected, once
 
 KILLS = int(os.environ.get("PERUN_KILLS", "3"))
-BURST = 200                              # events before each death. ejabberd sends one at a time, and forgets all when 5,000 wait
+# Events published before each kill. The burst is small because ejabberd delivers one message at a time and discards a
+# session with more than 5,000 queued messages.
+BURST = 200
 FILTER = 'stream Hot = SensorReading.from(mq, topic: "in/0").where(temperature > 50.0).to(mq, topic: "out/hot", qos: 2)\n'
 PIPELINES = {"state": PROGRAM.replace(")\n", ", qos: 2)\n"), "filter": FILTER}
 
@@ -21,7 +24,7 @@ PIPELINES = {"state": PROGRAM.replace(")\n", ", qos: 2)\n"), "filter": FILTER}
 def broker(request, monkeypatch):
     package, program = PACKAGES[request.param]
     if not pathlib.Path(program).exists():
-        pytest.skip(f"{package} is not installed: tests/README.md")
+        pytest.skip(f"{package} is not installed; see tests/README.md")
     monkeypatch.setenv("PERUN_BROKER", request.param)
     return request.param
 
@@ -29,18 +32,19 @@ def broker(request, monkeypatch):
 def kill_owner(cluster, name):
     victim = cluster.worker(cluster.placements()[f"g/{name}"][0])
     victim.kill()
-    wait_until(lambda: all(at != victim.id and status == "Running" for at, status in cluster.placements().values()), 30, f"all to leave {victim.id}")
+    wait_until(lambda: all(at != victim.id and status == "Running" for at, status in cluster.placements().values()), 30, f"all pipelines to fail over from {victim.id}")
     wait_until(lambda: (standby(cluster, "state") or {}).get("worker_id") not in (None, victim.id), 30, "another standby")
     victim.start()
 
 
-def test_workers_die_and_every_event_counts_once(broker):
+def test_every_event_counts_once_across_worker_crashes(broker):
     with Cluster(coordinators=1, workers=3) as cluster:
         cluster.add_mqtt_connector()
         spec = {"name": "g", "pipelines": [{"name": name, "source": source} for name, source in PIPELINES.items()]}
         assert cluster.api().post("pipeline-groups?wait=9", spec).json["status"] == "running"
         results, hot = Results(cluster.broker.port, qos=2), Sink(cluster.broker.port, ["out/hot"], qos=2, client_id="hot")
-        source = Source(cluster.broker.port, ["in/0"]).publish(5)        # who remembers nothing has no standby
+        # Give the pipeline some state before waiting for its standby.
+        source = Source(cluster.broker.port, ["in/0"]).publish(5)
         for at in range(KILLS):
             wait_in_sync(cluster, "state")
             source.publish(BURST)
@@ -55,7 +59,8 @@ def test_workers_die_and_every_event_counts_once(broker):
         filtered = compare(source, hot, {"in/0": "out/hot"})
         assert filtered["lost"] + filtered["foreign"] == [] and cluster.events_of("state_lost") == []
         assert any(" fence_refused " in line for worker in cluster.workers for line in worker.process.lines)
-        if broker == "rabbitmq":         # results may come twice, and what a dead worker had not acknowledged comes behind what is newer
+        # With RabbitMQ, results may be duplicated, and redelivered inputs may arrive after newer ones.
+        if broker == "rabbitmq":
             fives = once(results.results)["out/fives"]
             assert (len(fives), sum(five["sum"] for five in fives)) == (source.sent // 5, sum(range(source.sent)))
             assert any('lack="QoS 2"' in line for worker in cluster.workers for line in worker.process.lines)

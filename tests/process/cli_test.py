@@ -1,4 +1,4 @@
-"""The commands users type, against a real cluster: output, exit codes, files."""
+"""Tests the output, exit codes and file handling of the CLI commands against a real cluster."""
 import fcntl
 import json
 import os
@@ -65,7 +65,8 @@ def test_apply_get_describe_migrate_drain_delete(cluster, tmp_path):
     assert perun(cluster, "top", "--once").returncode == 0
     for command in (["events"], ["get", "events"]):
         line = next(line for line in perun(cluster, *command).stdout.split("\n") if "migration_completed" in line)
-        assert "pipeline plant/hot" in line and f"{source} -> {target}, manual, " in line, line       # not the UUID of the migration
+        # The event names the pipeline instead of the migration's UUID.
+        assert "pipeline plant/hot" in line and f"{source} -> {target}, manual, " in line, line
 
     done = perun(cluster, "delete", "connector", "mq")
     assert done.returncode == 1 and "in use by plant (409 connector_in_use); change or delete" in done.stderr, done
@@ -73,9 +74,11 @@ def test_apply_get_describe_migrate_drain_delete(cluster, tmp_path):
     assert perun(cluster, "delete", "connector", "mq").returncode == 0
 
 
-def test_the_commands_of_the_guide_do_what_it_says(single, tmp_path):
-    """In order, in one folder, as somebody types them who reads it; only the broker's port is ours."""
-    guide = (pathlib.Path(__file__).resolve().parents[2] / "docs/guide.md").read_text()
+def test_documented_commands_produce_the_documented_output(single, tmp_path):
+    """Runs the commands in order in one directory, as a reader would. Only the broker port is changed."""
+    docs = pathlib.Path(__file__).resolve().parents[2] / "docs"
+    pages = ["getting-started/first-rule.md", "how-to/test-rules.md", "how-to/deploy-rules.md"]
+    guide = "".join((docs / page).read_text() for page in pages)
     blocks = re.findall(r"^```(\w+)\n(.*?)^```$", guide, re.M | re.S)
     first = {kind: text for kind, text in reversed(blocks)}
     (tmp_path / "rule.vpl").write_text(first["vpl"])
@@ -89,25 +92,25 @@ def test_the_commands_of_the_guide_do_what_it_says(single, tmp_path):
         assert (done.returncode, done.stdout) == (0, command.string[command.end():]), done
 
 
-def test_why_asks_a_running_pipeline_and_changes_nothing(single):
-    """With what it remembers at that moment: the window has 3, 4, 5 and 6."""
+def test_why_uses_the_state_of_a_running_pipeline_without_changing_it(single):
+    """When `perun why` runs, the window contains the events 3, 4, 5 and 6."""
     single.add_mqtt_connector()
     source = 'stream Fives = SensorReading.from(mq, topic: "in/0").where(seq > 2).window(5).aggregate(sum: sum(seq)).having(sum > 30).to(mq, topic: "out")\n'
     assert perun(single, "apply", "-f", "-", stdin=json.dumps({"name": "why", "pipelines": [{"name": "p", "source": source}]})).returncode == 0
     events = Source(single.broker.port, ["in/0"])
     events.publish(7).close()
 
-    def taken():
+    def inputs_processed():
         return sum(p["events_in"] for p in single.api().get("metrics").json["pipelines"] if p["pipeline_name"] == "p")
-    wait_until(lambda: taken() == 7, 30, "the inputs to be taken")
+    wait_until(lambda: inputs_processed() == 7, 30, "the inputs to be processed")
     asked = '>in/0 {"event_type":"SensorReading","seq":1}\n>in/0 {"event_type":"SensorReading","seq":7}\n'
     for _ in range(2):
         done = perun(single, "why", "why", "p", "-", stdin=asked)
         assert done.returncode == 0 and [line for line in done.stderr.splitlines() if line.startswith("event ")] == [
             "event 1: no: seq > 2 is false (seq = 1)", "event 2: no: sum > 30 is false (sum = 25)"], done
     done = perun(single, "why", "why", "p", "-", stdin=asked.replace('"seq":7', '"seq":17'))
-    assert json.loads(done.stdout.strip().split("\t")[-1])["sum"] == 35 and taken() == 7, done
-    spread = json.dumps({"event_type": "SensorReading", "seq": 1}, indent=2)                        # as a tool or an editor writes an event
+    assert json.loads(done.stdout.strip().split("\t")[-1])["sum"] == 35 and inputs_processed() == 7, done
+    spread = json.dumps({"event_type": "SensorReading", "seq": 1}, indent=2)  # Pretty-printed JSON is also accepted.
     for end in ("", "\n"):
         done = perun(single, "why", "why", "p", "-", stdin=spread + end)
         assert (done.returncode, done.stdout, done.stderr) == (0, "", "event 1: no: seq > 2 is false (seq = 1)\n"), done
@@ -116,47 +119,48 @@ def test_why_asks_a_running_pipeline_and_changes_nothing(single):
     assert perun(single, "delete", "group", "why").returncode == 0
 
 
-def test_why_asks_each_replica_and_one_takes_the_event(single, tmp_path):
+def test_why_reports_the_outcome_for_each_replica(single, tmp_path):
     single.add_mqtt_connector()
     source = 'stream A = R.from(mq, topic: "in").where(v > 2).to(mq, topic: "out")'
     group = {"name": "g", "pipelines": [{"name": "p", "source": source, "replicas": 2, "partition_key": "id"}]}
     assert perun(single, "apply", "-f", "-", stdin=json.dumps(group)).returncode == 0
     asked = '>in {"id":3,"v":1}\n{"id":3,"v":1}\nR { id: 3, v: 1 }\n'
     (tmp_path / "asked").write_text(asked)
-    other, own = ([f"event {n}: {fate}" for n in (1, 2, 3)] for fate in ("not taken: another replica takes it", "no: v > 2 is false (v = 1)"))
+    other, own = ([f"event {n}: {fate}" for n in (1, 2, 3)] for fate in ("not taken: handled by another replica", "no: v > 2 is false (v = 1)"))
     for events in "-", "/dev/stdin", str(tmp_path / "asked"):
         done = perun(single, "why", "g", "p", events, stdin=asked)
         assert (done.returncode, done.stderr.splitlines()) == (0, ["g/p#0:", *other, "g/p#1:", *own]), done
     assert perun(single, "why", "g", "p#0", "-", stdin=asked).stderr.splitlines() == other
-    assert perun(single, "why", "g", "p#0", "-", stdin="").stderr == "perun why: there is no event in -\n"
+    assert perun(single, "why", "g", "p#0", "-", stdin="").stderr == "perun why: - contains no events\n"
 
 
-def test_replicas_that_come_or_go_are_no_move(single):
+def test_diff_does_not_report_a_rescale_as_a_migration(single):
     single.add_mqtt_connector()
 
     def group(replicas):
         return json.dumps({"name": "g", "pipelines": [{"name": "p", "source": 'stream A = R.from(mq, topic: "in")', "replicas": replicas}]})
     assert perun(single, "apply", "-f", "-", stdin=group(2)).returncode == 0
     assert [perun(single, "diff", "-f", "-", stdin=group(replicas)).stdout.splitlines()[1] for replicas in (1, 3)] == [
-        "  pipeline p: changes, and starts anew on w1", "  pipeline p: changes, and starts anew on w1, w1, w1"]
+        "  pipeline p: changed, will restart on w1", "  pipeline p: changed, will restart on w1, w1, w1"]
 
 
-def test_describe_does_not_blame_the_worker_for_a_broker(single):
+def test_describe_does_not_blame_the_worker_for_a_broker_outage(single):
     single.add_mqtt_connector(url="mqtt://127.0.0.1:9")
     group = {"name": "g", "pipelines": [{"name": "p", "source": 'stream A = R.from(mq, topic: "in")'}]}
     assert perun(single, "apply", "-f", "-", "--wait", "0", stdin=json.dumps(group)).returncode == 0
-    wait_until(lambda: single.api().get("pipelines/g/p").json["error"], 30, "the refusal")
-    assert "\nit does not run now: nothing is known of its operators\n" in perun(single, "describe", "pipeline", "g/p").stdout
+    wait_until(lambda: single.api().get("pipelines/g/p").json["error"], 30, "the connection error")
+    assert "\noperator statistics are unavailable because the pipeline is not running\n" in perun(single, "describe", "pipeline", "g/p").stdout
 
 
-def test_describe_asks_for_a_group_of_any_name(single):
+def test_describe_escapes_special_characters_in_group_names(single):
     for name in "a b", "圧力", "g?x=":
         done = perun(single, "describe", "pipeline", f"{name}/p")
         assert (done.returncode, f"There is no pipeline group '{name}'" in done.stderr) == (1, True), done
 
 
-def test_apply_says_what_became_of_an_update(single):
-    """Updated, rolled back with the reason, or nothing to do - also after a change that was rolled back."""
+def test_apply_reports_the_result_of_an_update(single):
+    """The result is "updated", "rolled back" with a reason, or "up to date". Applying the original spec after a
+    rollback reports "up to date"."""
     single.add_mqtt_connector()
     single.add_mqtt_connector("locked", password="env:PERUN_SECRET_NOT_SET")
 
@@ -171,12 +175,12 @@ def test_apply_says_what_became_of_an_update(single):
     homeless = {"name": "h", "pipelines": [{"name": "p", "source": filter_program("d", "e"), "worker_selector": {"zone": "none"}}]}
     done = perun(single, "apply", "-f", "-", "--wait", "0.1", stdin=json.dumps(homeless))
     assert (done.returncode, done.stdout) == (4, "group h: created, deploying\n"), done
-    assert done.stderr == "perun: group h, pipeline p: Deploying: no ready worker has room and the labels for it\n"
+    assert done.stderr == "perun: group h, pipeline p: Deploying: no ready worker has free capacity and the required labels\n"
     row = next(line for line in perun(single, "get", "pipelines").stdout.split("\n") if line.startswith("h "))
-    assert row.split(maxsplit=6)[2:] == ["(unplaced)", "Deploying", "0", "-", "no ready worker has room and the labels for it"], row
+    assert row.split(maxsplit=6)[2:] == ["(unplaced)", "Deploying", "0", "-", "no ready worker has free capacity and the required labels"], row
 
 
-def test_apply_tells_when_a_connector_stops_its_pipelines(single):
+def test_apply_reports_pipelines_that_fail_after_a_connector_update(single):
     single.add_mqtt_connector()
     spec = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("a", "b")}]}
     assert perun(single, "apply", "-f", "-", stdin=json.dumps(spec)).returncode == 0
@@ -187,27 +191,27 @@ def test_apply_tells_when_a_connector_stops_its_pipelines(single):
         return done.returncode, done.stdout, done.stderr
     code, output, reason = apply(password="env:PERUN_SECRET_NOT_SET")
     assert (code, output) == (1, "connector mq: updated\n") and "PERUN_SECRET_NOT_SET" in reason, reason
-    assert reason.startswith("perun: connector mq, pipeline g/p: rolled_back: ") and "uses the former content again" in reason, reason
-    assert apply("--wait", "0")[0] == 0                              # nobody waits to see
+    assert reason.startswith("perun: connector mq, pipeline g/p: rolled_back: ") and "rolled back to the previous connector settings" in reason, reason
+    assert apply("--wait", "0")[0] == 0  # Without waiting, the command cannot see the failure.
     code, output, reason = apply("--wait", "0.5")
     assert (code, output) == (4, "connector mq: updated\n") and reason.startswith("perun: connector mq, pipeline g/p: Deploying: "), reason
 
 
-def test_apply_says_what_is_wrong_with_a_new_connector(single):
+def test_apply_reports_validation_errors_of_a_new_connector(single):
     done = perun(single, "apply", "-f", "-", stdin=json.dumps({"connectors": [{"name": "k", "connector_type": "kafka", "params": {}}], "groups": []}))
     assert done.returncode == 1 and "400 connector_validation" in done.stderr and "not_found" not in done.stderr, done
 
 
-def test_two_of_one_name_are_refused_before_anything_is_done(single, tmp_path):
+def test_duplicate_names_are_rejected_before_anything_is_applied(single, tmp_path):
     group = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("a", "b")}]}
     spec = tmp_path / "twice.json"
     spec.write_text(json.dumps({"connectors": [{"name": "g", "connector_type": "console", "params": {}}], "groups": [group, group]}))
     done = perun(single, "apply", "-f", str(spec))
-    assert (done.returncode, done.stdout, done.stderr) == (1, "", f"perun: {spec}: there is another group g in the file; give it another name\n"), done
+    assert (done.returncode, done.stdout, done.stderr) == (1, "", f"perun: {spec}: group g is already defined in this file; rename one of them\n"), done
     assert single.api().get("connectors").json["total"] == 0
 
 
-def test_apply_names_the_place_of_each_complaint_and_goes_on_with_the_others(single, tmp_path):
+def test_apply_locates_each_error_and_continues_with_the_other_objects(single, tmp_path):
     single.add_mqtt_connector()
     (tmp_path / "good.vpl").write_text(filter_program("a", "b"))
     (tmp_path / "odd.vpl").write_text('stream Unused = Nobody.where(x > 1)\n' + filter_program("c", "d"))
@@ -226,7 +230,7 @@ def test_apply_names_the_place_of_each_complaint_and_goes_on_with_the_others(sin
         assert part in done.stderr, (part, done.stderr)
 
 
-def test_get_lists_everything_in_both_forms(single):
+def test_get_lists_all_pages_as_table_and_json(single):
     api = single.api()
     for n in range(60):
         assert api.post("connectors", {"name": f"c{n}", "connector_type": "console", "params": {}}).status == 201
@@ -255,15 +259,15 @@ def on_terminal(columns, *argv, exit_code=0):
     try:
         while piece := os.read(ours, 65536):
             text += piece
-    except OSError:                                                     # so ends a terminal
+    except OSError:  # Reading a pty fails with EIO after the other side has closed it.
         pass
     os.close(ours)
     assert command.wait(20) == exit_code, text
     return text.decode().replace("\r\n", "\n")
 
 
-def test_no_text_steers_the_terminal(single, tmp_path):
-    """But words of any script are as they were, and so is all that goes to a pipe."""
+def test_control_characters_are_escaped_on_a_terminal(single, tmp_path):
+    """Ordinary non-ASCII text is not escaped. Events that `perun why` writes to a pipe are also unchanged."""
     words, controls, escaped = "炉 می\u200cخواهم ", "\u202e\u2066\u009b\U000e0041", r"\u202e\u2066\u009b\udb40\udc41"
     server = ["--server", single.peer_urls[0]]
     single.add_mqtt_connector()
@@ -272,7 +276,8 @@ def test_no_text_steers_the_terminal(single, tmp_path):
     for name, source in (("now", program), ("next", program.replace('"out"', '"other"'))):
         (tmp_path / name).write_text(json.dumps({"connectors": [connector], "groups": [{"name": "g", "pipelines": [{"name": "p", "source": source}]}]}))
     assert perun(single, "apply", "-f", str(tmp_path / "now")).returncode == 0
-    event = f'{{"event_type":"E","text":"{(words + controls) * 5000}"}}'                        # more than a buffer, which ends inside a character
+    # The event is larger than the output buffer, so a buffer boundary splits a UTF-8 character.
+    event = f'{{"event_type":"E","text":"{(words + controls) * 5000}"}}'
     (tmp_path / "event").write_text(f">in {event}\n")
     why = ["why", "g", "p", str(tmp_path / "event")]
     for argv, exit_code in ((["get", "connectors"], 0), (["describe", "connector", "odd"], 0), (["diff", "-f", str(tmp_path / "next")], 6), (why, 0),
@@ -291,8 +296,8 @@ def test_no_text_steers_the_terminal(single, tmp_path):
     single.coordinators[0].process.wait_line(r"a\u202eb")
 
 
-def test_a_narrow_terminal_shows_everything(single):
-    """Rows as lines, help below its last column, and letters as wide as they are."""
+def test_output_adapts_to_a_narrow_terminal(single):
+    """Tables switch to one field per line, help text wraps, and wide characters count as two columns."""
     def shown(columns, *argv):
         return on_terminal(columns, *argv, "--server", single.peer_urls[0])
     mq = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": "1"}}
@@ -300,9 +305,9 @@ def test_a_narrow_terminal_shows_everything(single):
     assert perun(single, "apply", "-f", "-", stdin=json.dumps({"connectors": wide})).returncode == 0
     assert shown(40, "get", "connectors") == "CONNECTOR  TYPE  DESCRIPTION\nmq         mqtt  炉子在大厅后面\nother      mqtt  x\n"
     assert shown(30, "get", "connectors").startswith("CONNECTOR    mq\nTYPE         mqtt\nDESCRIPTION  炉子在大厅后面\n\nCONNECTOR    other\n")
-    assert shown(20, "get", "migrations").startswith("GROUP ")        # none: that is seen
+    assert shown(20, "get", "migrations").startswith("GROUP ")  # An empty table still prints its header.
     assert shown(80, "get", "workers").startswith("WORKER  STATUS ")
-    assert "(PERUN_STRONG)" in shown(4, "trace", "--help")             # no room at all: it ends all the same
+    assert "(PERUN_STRONG)" in shown(4, "trace", "--help")  # Wrapping must terminate even if no word fits on a line.
     for columns in (40, 80):
         text = shown(columns, "trace", "--help")
         assert all(len(line) <= columns for line in text.split("\n")) and " ".join(text.split()) == " ".join(perun(None, "trace", "--help").stdout.split())
@@ -310,7 +315,7 @@ def test_a_narrow_terminal_shows_everything(single):
         assert perun(single, "delete", "connector", connector["name"]).returncode == 0
 
 
-def test_an_update_that_empties_windows_says_so_and_a_drain_says_what_is_left(single, tmp_path):
+def test_apply_reports_a_state_reset_and_drain_reports_remaining_pipelines(single, tmp_path):
     def apply(limit):
         source = f'stream W = SensorReading.from(mq, topic: "in/0").window({limit}).aggregate(n: count()).to(mq, topic: "out")'
         (tmp_path / "w.json").write_text(json.dumps({"groups": [{"name": "g", "pipelines": [{"name": "p", "source": source}]}]}))
@@ -318,16 +323,16 @@ def test_an_update_that_empties_windows_says_so_and_a_drain_says_what_is_left(si
     single.add_mqtt_connector()
     assert apply(50).returncode == 0
     Source(single.broker.port, ["in/0"]).publish(3).close()
-    wait_until(lambda: single.api().get("pipeline-groups/g").json["placements"][0]["has_state"], 30, "the window to be known")
+    wait_until(lambda: single.api().get("pipeline-groups/g").json["placements"][0]["has_state"], 30, "the pipeline to report state")
     row = next(line for line in perun(single, "get", "pipelines").stdout.split("\n") if line.startswith("g "))
     assert row.split(maxsplit=5)[5] == "none: only one worker  -", row
     done = apply(60)
-    assert (done.returncode, done.stdout) == (0, "group g: updated, running\n") and "remembered is lost" in done.stderr, done
+    assert (done.returncode, done.stdout) == (0, "group g: updated, running\n") and "the update reset some operator state" in done.stderr, done
     done = perun(single, "drain", "w1", "--wait", "0.3")
     assert (done.returncode, done.stdout) == (4, "worker w1: draining, 1 pipelines left\n"), done
 
 
-def test_who_hangs_up_on_http_may_speak_tls():
+def test_client_suggests_https_if_the_server_closes_the_connection():
     with socket.create_server(("127.0.0.1", 0)) as server:
         def hang_up():
             peer = server.accept()[0]
@@ -337,10 +342,10 @@ def test_who_hangs_up_on_http_may_speak_tls():
         thread.start()
         done = subprocess.run([binary(), "get", "workers", "--server", f"http://127.0.0.1:{server.getsockname()[1]}"], capture_output=True, text=True, timeout=60)
         thread.join()
-    assert done.returncode == 3 and "one that speaks TLS is https://" in done.stderr, done
+    assert done.returncode == 3 and "if the coordinator uses TLS, use an https:// URL" in done.stderr, done
 
 
-def test_deploy_takes_standard_input_and_refuses_a_second_spec(single):
+def test_deploy_reads_stdin_and_rejects_an_existing_group(single):
     single.add_mqtt_connector()
     spec = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("a", "b")}]}
     assert perun(single, "deploy", "-f", "-", stdin=json.dumps(spec)).returncode == 0
@@ -349,16 +354,17 @@ def test_deploy_takes_standard_input_and_refuses_a_second_spec(single):
     assert done.returncode == 1 and "group_exists" in done.stderr, done
 
 
-def test_events_follow_a_server_that_ends_in_a_slash(single, tmp_path):
+def test_events_follow_accepts_a_server_url_with_a_trailing_slash(single, tmp_path):
     following = Process("events", [binary(), "events", "--follow", "--server", single.peer_urls[0] + "/"], tmp_path).start()
     following.wait_line("worker_registered")
-    for name in ("a", "b", "c"):          # the first may still be in the history
+    # Create several events, because the first may be read from the history instead of the live stream.
+    for name in ("a", "b", "c"):
         single.add_mqtt_connector(name)
         assert following.wait_line(f"connector {name}").split()[1:] == ["connector_created", "connector", name]
     following.stop()
 
 
-def test_validate_prints_where_and_what(single, tmp_path):
+def test_validate_prints_errors_with_their_location(single, tmp_path):
     single.add_mqtt_connector()
     good, bad = tmp_path / "good.vpl", tmp_path / "bad.vpl"
     good.write_text(filter_program("a", "b"))
@@ -366,7 +372,7 @@ def test_validate_prints_where_and_what(single, tmp_path):
     assert perun(single, "validate", str(good)).returncode == 0
     done = perun(single, "validate", str(bad))
     assert done.returncode == 1 and ":1:" in done.stdout and "mqq" in done.stdout, done
-    done = perun(single, "check", str(good))                    # local, whatever PERUN_SERVER says
+    done = perun(single, "check", str(good))  # The check command ignores PERUN_SERVER.
     assert done.returncode == 0 and "warning W033" in done.stderr, done
     done = perun(None, "check", "--server", single.peer_urls[0], str(good))
     assert (done.returncode, done.stderr) == (0, ""), done
@@ -374,7 +380,7 @@ def test_validate_prints_where_and_what(single, tmp_path):
     assert done.returncode == 1 and "error E030" in done.stderr, done
 
 
-def test_exit_codes_tell_what_happened(single, tmp_path):
+def test_exit_codes(single, tmp_path):
     assert perun(None, "get", "workers").returncode == 3
     assert perun(single, "get", "nonsense").returncode == 2
     assert perun(single, "nonsense").returncode == 2
@@ -385,16 +391,16 @@ def test_exit_codes_tell_what_happened(single, tmp_path):
     for command in ["coordinator", "server", "run", "check", "simulate", "apply", "get", "drain", "top", "events"]:
         done = perun(single, command, "--help")
         assert done.returncode == 0 and "--" in done.stdout, command
-    for content, said in (('{"name": ', "broken.json:1:"), ("[]", "broken.json:1:1: neither a group"), ('{"conectors":[]}', "broken.json: neither a group"),
-                          ('{"groups":{"name":"g"}}', "broken.json: neither a group"),
+    for content, said in (('{"name": ', "broken.json:1:"), ("[]", "broken.json:1:1: expected a group"), ('{"conectors":[]}', "broken.json: expected a group"),
+                          ('{"groups":{"name":"g"}}', "broken.json: expected a group"),
                           ('{"pipelines":[]}', "broken.json: group without a name: "),
-                          ('{"name":"g","pipelines":[{"name":"p","source_file":"none.vpl"}]}', "broken.json: pipeline p names it as its source_file")):
+                          ('{"name":"g","pipelines":[{"name":"p","source_file":"none.vpl"}]}', "broken.json: cannot read the source_file of pipeline p")):
         (tmp_path / "broken.json").write_text(content)
         done = perun(single, "apply", "-f", str(tmp_path / "broken.json"))
         assert done.returncode == 1 and said in done.stderr, done
 
 
-def test_a_config_file_gives_values_and_unknown_keys_are_named(single, tmp_path):
+def test_config_file_sets_options_and_unknown_keys_are_rejected(single, tmp_path):
     config = tmp_path / "perun.json"
     config.write_text(json.dumps({"server": [f"http://127.0.0.1:{free_port()}", single.peer_urls[0]], "output": "json"}))
     done = subprocess.run([binary(), "--config", str(config), "get", "workers"], capture_output=True, text=True, env={}, timeout=30)
@@ -408,7 +414,7 @@ def test_the_next_server_is_tried_when_one_is_down(cluster):
     cluster.coordinators[0].kill()
     wait_until(lambda: cluster.leader() is not None, 10, "a leader")
     assert perun(cluster, "get", "workers").returncode == 0
-    wait_until(lambda: "Coordinators  1 UNREACHABLE" in perun(cluster, "top", "--once").stdout, 10, "top to say which one is down")
+    wait_until(lambda: "Coordinators  1 UNREACHABLE" in perun(cluster, "top", "--once").stdout, 10, "top to show the unreachable coordinator")
     rows = [line.split()[:4] for line in perun(cluster, "get", "members").stdout.split("\n")[1:4]]
     assert rows[0] == ["1", "voter", "false", "UNREACHABLE"] and sorted(r[2] for r in rows) == ["false", "false", "true"], rows
 
@@ -438,11 +444,11 @@ def test_help_version_and_completion(single):
     assert perun(None, "completion", "fish").returncode == 2
 
 
-def test_who_cannot_write_says_so_and_who_follows_ends_with_its_reader(single):
+def test_write_errors_are_reported_and_follow_exits_on_a_closed_pipe(single):
     server = single.coordinators[0].url
     done = subprocess.run([binary(), "get", "events", "-o", "json", "--server", server], stdout=open("/dev/full", "w", encoding="utf-8"), stderr=subprocess.PIPE,
                           text=True, timeout=60, check=False)
-    assert (done.returncode, done.stderr) == (1, "perun: the output cannot be written: No space left on device\n")
+    assert (done.returncode, done.stderr) == (1, "perun: cannot write the output: No space left on device\n")
     reader, writer = os.pipe()
     following = subprocess.Popen([binary(), "events", "--follow", "--server", server], stdout=writer, stderr=subprocess.DEVNULL)
     os.close(writer)
@@ -452,7 +458,7 @@ def test_who_cannot_write_says_so_and_who_follows_ends_with_its_reader(single):
     assert following.wait(60) == 1
 
 
-def test_every_command_says_what_is_wrong_without_a_server_with_a_wrong_key_and_with_that_of_a_viewer(tmp_path):
+def test_every_client_command_explains_connection_and_authorization_errors(tmp_path):
     (tmp_path / "keys").write_text('{"keys":[{"key":"boss","role":"admin"},{"key":"look","role":"viewer"}]}')
     with Cluster(coordinators=1, workers=2, key="boss", coordinator_flags=["--api-keys", str(tmp_path / "keys")]) as cluster:
         deploy_filters(cluster, 1)
@@ -465,11 +471,13 @@ def test_every_command_says_what_is_wrong_without_a_server_with_a_wrong_key_and_
         others = ["apply -f g.json", "deploy -f g.json", "rollback filters", "delete group filters", "drain w1", "migrate filters p0 --to w2",
                   "release filters p0", "members remove 1", "leader transfer", "backup save copy", "why filters p0 p.vpl", "rebalance"]
         listed = re.findall(r"^  ([a-z]+) ", perun(None, "--help").stdout.split("client commands:")[1].split("\n\n")[0], re.M)
-        assert {line.split()[0] for line in reading + others} == set(listed) - {"restore"}           # which asks nobody
+        # The restore command does not contact a server.
+        assert {line.split()[0] for line in reading + others} == set(listed) - {"restore"}
         for line in reading + others:
             argv = [str(tmp_path / word) if word in ("g.json", "p.vpl", "copy") else word for word in line.split()]
             alone, wrong, viewer = perun(None, *argv), perun(cluster, *argv, "--api-key", "wrong"), perun(cluster, *argv, "--api-key", "look")
             assert alone.returncode == (2 if line == "doctor" else 3) and "--server or PERUN_SERVER" in alone.stderr, alone
             assert wrong.returncode == (2 if line == "doctor" else 1) and "--api-key or PERUN_API_KEY" in wrong.stderr, wrong
-            assert viewer.returncode == (line in others or line == "doctor"), viewer                 # it finds that there is one coordinator
+            # Doctor exits with status 1 because it warns about the single coordinator.
+            assert viewer.returncode == (line in others or line == "doctor"), viewer
             assert ("use a key with a higher role" in viewer.stderr) == (line in others), viewer

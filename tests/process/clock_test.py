@@ -1,4 +1,4 @@
-"""What happens to times when the clock of a machine is set back."""
+"""Tests event times when the system clock is set back."""
 import json
 import queue
 
@@ -8,7 +8,7 @@ from tests.harness.preload import clock_that_can_go_back
 from tests.harness.process import wait_until
 
 
-def test_with_the_clock_set_back_events_have_times_that_go_on(tmp_path):
+def test_event_time_keeps_advancing_when_the_clock_is_set_back(tmp_path):
     sign, arrived = tmp_path / "back", queue.Queue()
     with Cluster(coordinators=1, workers=1, env=clock_that_can_go_back(sign, 7200)) as cluster:
         cluster.add_mqtt_connector()
@@ -28,6 +28,6 @@ def test_with_the_clock_set_back_events_have_times_that_go_on(tmp_path):
         sign.touch()
         at = time_of_next_event()
         assert before <= at < before + 3600000
-        wait_until(lambda: time_of_next_event() > at + 50, 30, "time to go on")
+        wait_until(lambda: time_of_next_event() > at + 50, 30, "event time to advance")
         client.disconnect()
         client.loop_stop()

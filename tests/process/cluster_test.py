@@ -1,4 +1,4 @@
-"""A whole cluster as processes: every count is exact, every wait is on an event."""
+"""Tests a complete cluster of processes under worker, coordinator and broker failures, with exact event counts."""
 import re
 import signal
 import subprocess
@@ -9,11 +9,12 @@ from tests.harness.load import Sink, Source, compare
 from tests.harness.process import ROOT, wait_until
 from tests.process.conftest import deploy_filters, filter_program
 
-INFLIGHT = 20                  # unacknowledged inputs of a pipeline: what a kill may repeat
+INFLIGHT = 20  # Maximum number of unacknowledged inputs per pipeline, which bounds the duplicates after a kill.
 
 
 def drive(cluster, pairs, events, during=None, rate=1000):
-    """Publishes numbered events at `rate`: half of `events`, as many as during() takes, the other half; returns the comparison."""
+    """Publishes numbered events at `rate` per second and returns the result of compare(). Calls during() after half of
+    `events`, while publishing continues. The other half is published after during() returns."""
     sink = Sink(cluster.broker.port, list(pairs.values()))
     source = Source(cluster.broker.port, list(pairs))
     source.start(rate)
@@ -34,7 +35,7 @@ def assert_exact(result):
     assert result["received"] == result["expected"]
 
 
-def test_without_failures_each_matching_event_comes_out_once(cluster):
+def test_each_matching_event_is_delivered_once_without_failures(cluster):
     pairs = deploy_filters(cluster)
     assert_exact(drive(cluster, pairs, 2000))
 
@@ -48,7 +49,7 @@ def test_every_coordinator_shows_the_same_cluster(cluster):
     assert workers[0] == workers[1] == workers[2]
 
 
-def test_a_killed_worker_is_replaced_nothing_is_lost_and_at_most_its_window_is_repeated(cluster):
+def test_worker_failover_loses_nothing_and_duplicates_only_inflight_inputs(cluster):
     pairs = deploy_filters(cluster)
     victim = cluster.worker(cluster.placements()["filters/p0"][0])
 
@@ -66,7 +67,7 @@ def test_a_killed_worker_is_replaced_nothing_is_lost_and_at_most_its_window_is_r
     assert_exact(drive(cluster, pairs, 2000))
 
 
-def test_a_dead_leader_costs_no_event_and_writes_go_on(cluster):
+def test_leader_failover_loses_no_events_and_writes_resume(cluster):
     pairs = deploy_filters(cluster)
 
     def kill(_):
@@ -81,7 +82,7 @@ def test_a_dead_leader_costs_no_event_and_writes_go_on(cluster):
     assert [c["name"] for c in cluster.api().get("connectors").json["connectors"]] == ["mq", "probe"]
 
 
-def test_the_whole_control_plane_can_go_and_come_back(cluster):
+def test_pipelines_survive_a_restart_of_all_coordinators(cluster):
     pairs = deploy_filters(cluster)
     before = cluster.placements()
 
@@ -96,15 +97,16 @@ def test_the_whole_control_plane_can_go_and_come_back(cluster):
     assert cluster.placements() == before
 
 
-def test_without_a_majority_pipelines_come_back_from_each_restart_of_their_broker(cluster):
+def test_pipelines_survive_broker_restarts_without_a_coordinator_majority(cluster):
     pairs = deploy_filters(cluster)
     before = cluster.placements()
     for coordinator in cluster.coordinators[1:]:
         coordinator.kill()
     for worker in cluster.workers:
-        worker.process.wait_line('cause="no coordinator that answers has a leader"')
+        worker.process.wait_line('cause="no reachable coordinator has a leader"')
     for _ in range(2):
-        assert cluster.broker.answers()  # so it has read the acknowledgement behind the last output: else that input would come again
+        # This round trip ensures that the broker has read the last ack. Otherwise, that input would be redelivered.
+        assert cluster.broker.is_responding()
         cluster.broker.restart()
         assert_exact(drive(cluster, pairs, 1000))
     for coordinator in cluster.coordinators[1:]:
@@ -114,7 +116,7 @@ def test_without_a_majority_pipelines_come_back_from_each_restart_of_their_broke
     assert cluster.placements() == before
 
 
-def test_a_restarted_single_coordinator_has_forgotten_nothing(single):
+def test_single_coordinator_keeps_its_state_across_a_restart(single):
     pairs = deploy_filters(single)
     single.coordinators[0].kill()
     single.coordinators[0].start()
@@ -124,34 +126,37 @@ def test_a_restarted_single_coordinator_has_forgotten_nothing(single):
     assert_exact(drive(single, pairs, 1000))
 
 
-def test_an_orderly_broker_restart_loses_nothing(cluster):
+def test_graceful_broker_restart_loses_nothing(cluster):
     pairs = deploy_filters(cluster)
     sink = Sink(cluster.broker.port, list(pairs.values()))
     source = Source(cluster.broker.port, list(pairs)).publish(400)
     source.wait_acked()
     assert sink.wait_distinct(200)
-    sink.wait_acknowledged()             # a broker that stands still is quiet, too
-    sink.wait_quiet()                    # an input that is not acknowledged yet would come again, among those of the next source
+    # Check that the broker is responsive, because a stalled broker would also pass wait_quiet().
+    sink.wait_acknowledged()
+    # Let the pipelines ack their inputs. Redelivered inputs would mix with the events of the next Source.
+    sink.wait_quiet()
     source.close()
     sink.close()
     cluster.broker.restart()
-    wait_until(lambda: all(status == "Running" for _, status in cluster.placements().values()), 20, "pipelines running again")
+    wait_until(lambda: all(status == "Running" for _, status in cluster.placements().values()), 20, "the pipelines to run again")
     assert_exact(drive(cluster, pairs, 2000))
 
 
-def test_a_frozen_worker_is_found_by_its_silence(cluster):
+def test_frozen_worker_is_detected_by_the_ping_timeout(cluster):
     pairs = deploy_filters(cluster)
     victim = cluster.worker(cluster.placements()["filters/p0"][0])
     victim.process.signal(signal.SIGSTOP)
-    wait_until(lambda: cluster.placements()["filters/p0"][0] not in (victim.id, ""), 14, "the pipeline elsewhere")       # before the heartbeat timeout
+    # The ping timeout should fire before the heartbeat timeout.
+    wait_until(lambda: cluster.placements()["filters/p0"][0] not in (victim.id, ""), 14, "the pipeline to fail over")
     assert cluster.api().get(f"workers/{victim.id}").json["status_reason"] == "pong_timeout"
     victim.process.signal(signal.SIGCONT)
     wait_until(lambda: cluster.worker_states()[victim.id] == "ready", 10, "the thawed worker to be ready")
-    wait_until(lambda: victim.api.get("/api/v1/pipelines").json["pipelines"] == [], 10, "it to let go of the broker's session")
+    wait_until(lambda: victim.api.get("/api/v1/pipelines").json["pipelines"] == [], 10, "the thawed worker to release the broker session")
     assert_exact(drive(cluster, pairs, 2000))
 
 
-def test_workers_of_a_dead_coordinator_find_another_and_are_not_failed_over(cluster):
+def test_workers_of_a_dead_coordinator_reconnect_without_a_failover(cluster):
     pairs = deploy_filters(cluster)
     before = cluster.placements()
     leader = cluster.wait_leader()
@@ -160,16 +165,17 @@ def test_workers_of_a_dead_coordinator_find_another_and_are_not_failed_over(clus
     def kill(_):
         victim.kill()
         wait_until(lambda: all(w["coordinator"] not in (None, victim.id) and w["status"] == "ready" for w in cluster.api().get("workers").json["workers"]),
-                   10, "workers at other coordinators")
+                   10, "the workers to connect to other coordinators")
     assert_exact(drive(cluster, pairs, 2000, kill))
     assert cluster.placements() == before
     victim.start()
     homes = {w.id: w.home.id for w in cluster.workers}
-    wait_until(lambda: {w["id"]: w["coordinator"] for w in cluster.api().get("workers").json["workers"]} == homes, 20, "workers back at home")
+    wait_until(lambda: {w["id"]: w["coordinator"] for w in cluster.api().get("workers").json["workers"]} == homes, 20, "the workers to return to their home coordinators")
 
 
-def test_a_coordinator_that_stood_still_does_not_take_its_workers_for_dead():
-    """Its workers gave it up meanwhile, and their connections ended. They live, and say so before they go."""
+def test_paused_coordinator_does_not_mark_its_workers_lost():
+    """The workers disconnect while the coordinator is paused. They announce the disconnect, so the coordinator can
+    distinguish it from a crash."""
     with Cluster(coordinators=1, workers=2, coordinator_flags=["--reconnect-grace", "15"]) as cluster:
         deploy_filters(cluster)
         coordinator, before = cluster.coordinators[0], cluster.placements()
@@ -185,11 +191,11 @@ def test_a_coordinator_that_stood_still_does_not_take_its_workers_for_dead():
         assert told == []
 
 
-def test_a_group_is_deleted_and_its_topics_fall_silent(single):
+def test_deleted_group_stops_publishing(single):
     pairs = deploy_filters(single, 1)
     assert single.api().delete("pipeline-groups/filters").json == {"torn_down": True}
-    wait_until(lambda: single.workers[0].api.get("/api/v1/pipelines").json["pipelines"] == [], 5, "the worker to stop it")
-    single.workers[0].process.wait_line(" state=stopped ")       # the list leaves out what still closes
+    wait_until(lambda: single.workers[0].api.get("/api/v1/pipelines").json["pipelines"] == [], 5, "the worker to stop the pipeline")
+    single.workers[0].process.wait_line(" state=stopped ")  # The list omits pipelines that are still shutting down.
     sink = Sink(single.broker.port, list(pairs.values()))
     source = Source(single.broker.port, list(pairs)).publish(10)
     source.close()
@@ -198,7 +204,7 @@ def test_a_group_is_deleted_and_its_topics_fall_silent(single):
     sink.close()
 
 
-def test_pipelines_wait_for_a_broker_that_is_not_there_yet():
+def test_pipelines_wait_for_the_broker_to_start():
     with Cluster(coordinators=1, workers=1) as cluster:
         cluster.broker.process.terminate()
         cluster.add_mqtt_connector()
@@ -210,7 +216,7 @@ def test_pipelines_wait_for_a_broker_that_is_not_there_yet():
         assert_exact(drive(cluster, {"in/0": "out/0"}, 400))
 
 
-def test_a_stopped_worker_says_goodbye_and_exits_with_zero(cluster):
+def test_worker_shuts_down_gracefully_with_status_0(cluster):
     deploy_filters(cluster)
     worker = cluster.workers[0]
     assert worker.process.terminate() == 0
@@ -218,36 +224,36 @@ def test_a_stopped_worker_says_goodbye_and_exits_with_zero(cluster):
     assert all(where != worker.id and status == "Running" for where, status in cluster.placements().values())
 
 
-def test_stopped_coordinators_exit_with_zero_and_hand_over(cluster):
+def test_leader_shuts_down_gracefully_and_transfers_leadership(cluster):
     leader = cluster.wait_leader()
     assert leader.process.terminate() == 0
     wait_until(lambda: cluster.leader() not in (None, leader), 5, "another leader")
 
 
-def test_the_generator_of_the_compose_file_counts_what_it_publishes():
-    """docker/load.py, outside of its container: its count is what the profile load is for."""
+def test_compose_load_generator_counts_its_events():
+    """Runs docker/load.py, which the Compose profile "load" uses, outside its container."""
     with Cluster(coordinators=1, workers=1) as cluster:
         argv = ["/usr/bin/python3", ROOT / "docker/load.py", "--coordinators", cluster.coordinators[0].url, "--broker", "127.0.0.1",
                 "--broker-port", cluster.broker.port, "--rate", 200, "--seconds", 1]
         done = subprocess.run([str(a) for a in argv], capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-    expected, received, lost, doubled = map(int, re.search(r"expected (\d+)  received (\d+)  lost (\d+)  doubled (\d+)", done.stdout).groups())
-    assert expected > 0 and (received, lost, doubled) == (expected, 0, 0), done.stdout
+    expected, received, lost, duplicated = map(int, re.search(r"expected (\d+)  received (\d+)  lost (\d+)  duplicated (\d+)", done.stdout).groups())
+    assert expected > 0 and (received, lost, duplicated) == (expected, 0, 0), done.stdout
 
 
 def gossip_heard(coordinator):
-    """How often the others told it who is connected to them."""
+    """Returns the number of gossip requests that the coordinator has received."""
     lines = coordinator.api.get("/metrics").body.decode().splitlines()
     return sum(float(line.split()[-1]) for line in lines if line.startswith("perun_http_requests_total") and 'route="/internal/v1/gossip"' in line)
 
 
-def test_what_workers_report_makes_no_gossip(cluster):
-    """Coordinators tell each other about sessions each second and when one comes or goes; reports take another way."""
+def test_worker_reports_do_not_trigger_gossip(cluster):
+    """Coordinators gossip only once per second and when a worker connects or disconnects."""
     cluster.add_mqtt_connector()
     began, before = time.monotonic(), [gossip_heard(c) for c in cluster.coordinators]
     for n in range(30):
         spec = {"name": f"g{n}", "pipelines": [{"name": "p", "source": filter_program(f"in/{n}", f"out/{n}")}]}
         assert cluster.api().post("pipeline-groups?wait=9", spec).json["status"] == "running"
     heard = [gossip_heard(c) - b for c, b in zip(cluster.coordinators, before)]
-    came = len(cluster.workers)                                                   # they may have come just before
+    came = len(cluster.workers)  # Allow for gossip about workers that connected just before the test.
     assert max(heard) <= 2 * (time.monotonic() - began + 1) + came, heard

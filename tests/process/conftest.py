@@ -1,3 +1,4 @@
+"""Shared fixtures and helpers for the process tests."""
 import os
 import pathlib
 import sys
@@ -9,11 +10,12 @@ from tests.harness.cluster import Cluster            # noqa: E402
 from tests.harness.guard import children_are_sound, pytest_runtest_protocol      # noqa: E402,F401
 
 GROUP_TOPICS = 4
-GRACE = ["--reconnect-grace", "60"]    # seconds that the workers of a dead coordinator have to find another, which may only be starting
+# Give workers 60 s to reconnect after their coordinator fails, because the other coordinators may still be starting.
+GRACE = ["--reconnect-grace", "60"]
 
 
 def read_until(terminal, text, seen=b""):
-    """What a program writes to its terminal until `text` has come after `seen`."""
+    """Appends terminal output to `seen` until it contains `text`, and returns the result."""
     while text not in seen:
         seen += os.read(terminal, 65536)
     return seen
@@ -24,7 +26,7 @@ def filter_program(topic_in, topic_out):
 
 
 def deploy_filters(cluster, count=GROUP_TOPICS, api=None):
-    """One group of `count` filters; returns input topic -> output topic."""
+    """Deploys a group of `count` filter pipelines. Returns a map from input topic to output topic."""
     api = api or cluster.api()
     cluster.add_mqtt_connector(api=api)
     pairs = {f"in/{n}": f"out/{n}" for n in range(count)}

@@ -1,4 +1,4 @@
-"""What coordinators conclude about each other, and what one says that does not know enough."""
+"""Tests authentication and connectivity between coordinators, and API responses when no leader is available."""
 import json
 import signal
 import socket
@@ -9,16 +9,16 @@ from tests.harness.cluster import Cluster, binary
 from tests.harness.preload import slow_disk
 from tests.harness.process import free_port, wait_until
 
-# Nobody takes a machine that stands still for a dead leader.
+# Long Raft timeouts prevent spurious elections on a busy machine.
 PATIENT = ["--raft-heartbeat-ms", "200", "--raft-election-ms", "20000"]
-FAILED = "peer_http_failed another coordinator cannot be reached by HTTP, though it runs"
+FAILED = "peer_http_failed another coordinator is running but cannot be reached over HTTP"
 
 
 def complaints(coordinator):
     return [line for line in coordinator.process.lines if " peer_http_failed " in line]
 
 
-def test_coordinators_without_a_common_secret_name_each_other_and_one_file_makes_them_a_group(tmp_path):
+def test_mismatched_secrets_are_logged_and_a_shared_secret_file_fixes_them(tmp_path):
     secret = tmp_path / "secret"
     cluster = Cluster(coordinators=3, workers=0, broker=False)
     for coordinator in cluster.coordinators:
@@ -29,13 +29,13 @@ def test_coordinators_without_a_common_secret_name_each_other_and_one_file_makes
             coordinator.start(wait=False)
         for coordinator in cluster.coordinators:
             for peer in {1, 2, 3} - {coordinator.id}:
-                line = coordinator.process.wait_line(f" peer_refuses another coordinator does not talk to this one peer={peer}", 30)
+                line = coordinator.process.wait_line(f" peer_refuses another coordinator rejected the connection peer={peer}", 30)
                 assert "--cluster-secret-file" in line
         for coordinator in cluster.coordinators:
             coordinator.kill()
             coordinator.flags += ["--cluster-secret-file", secret]
         for coordinator in cluster.coordinators:
-            coordinator.start(wait=False)            # who comes first makes the file
+            coordinator.start(wait=False)  # The first coordinator to start creates the secret file.
         cluster.wait_leader()
         follower = next(c for c in cluster.coordinators if c is not cluster.leader())
         assert follower.api.get("connectors").status == 200
@@ -45,7 +45,7 @@ def test_coordinators_without_a_common_secret_name_each_other_and_one_file_makes
         cluster.stop()
 
 
-def test_the_secret_is_replaced_one_coordinator_after_the_other_while_they_work(tmp_path):
+def test_cluster_secret_can_be_rotated_without_downtime(tmp_path):
     cluster = Cluster(coordinators=3, workers=0, broker=False)
     files = {c: tmp_path / c.name for c in cluster.coordinators}
     old, new = "o" * 40, "n" * 40
@@ -61,14 +61,16 @@ def test_the_secret_is_replaced_one_coordinator_after_the_other_while_they_work(
             for coordinator in order:
                 files[coordinator].write_text(secrets)
                 coordinator.process.signal(signal.SIGHUP)
-                for number, asked in enumerate(cluster.coordinators):            # followers hand on to the leader
+                # Write through every coordinator, because followers need the secret to forward requests to the leader.
+                for number, asked in enumerate(cluster.coordinators):
                     spec = {"name": f"c{number}", "connector_type": "console", "description": f"{secrets} {coordinator.id}"}
                     wait_until(lambda a=asked, s=spec: a.api.put(f"connectors/{s['name']}", s).taken(), 30, "a write")
         assert [len(complaints(c)) for c in cluster.coordinators] == [0, 0, 0]
 
 
-def test_a_stranger_at_the_raft_port_changes_nothing():
-    """The first one is what libraft's own transport took for a message with entries without end: the group had no leader any more."""
+def test_unauthenticated_traffic_on_the_raft_port_is_ignored():
+    """The first packet is a regression case. libraft's built-in transport accepted it as a Raft message, which left the
+    cluster without a leader."""
     words = (1, 1, 24), (1, 40, 2**64 - 1, 0, 0, 0, 0)
     old = struct.pack("<3Q", *words[0]) + b"127.0.0.1:1!1".ljust(24, b"\0") + struct.pack("<7Q", *words[1])
     with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=PATIENT) as cluster:
@@ -83,8 +85,9 @@ def test_a_stranger_at_the_raft_port_changes_nothing():
         assert cluster.api().post("connectors", {"name": "mq", "connector_type": "mqtt", "params": {"host": "h"}}).taken()
 
 
-def test_a_coordinator_that_advertises_an_address_where_nobody_listens_is_named_by_the_others():
-    """A follower does so, when there is a leader: by HTTP a leader is told such an address, and it has to be reached for that."""
+def test_unreachable_advertise_address_is_logged_by_the_peers():
+    """The test misconfigures a follower. Addresses are announced to the leader over HTTP, so the leader must stay
+    reachable."""
     with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=PATIENT) as cluster:
         lost = next(c for c in cluster.coordinators if c is not cluster.leader())
         others = [c for c in cluster.coordinators if c is not lost]
@@ -94,13 +97,13 @@ def test_a_coordinator_that_advertises_an_address_where_nobody_listens_is_named_
         lost.start()
         for coordinator in others:
             line = coordinator.process.wait_line(f"{FAILED} peer={lost.id}", 30)
-            assert 'cause="nobody listens there"' in line and "remedy=" in line
+            assert 'cause="no server is listening at this URL"' in line and "remedy=" in line
         assert lost.api.get("connectors").status == 200
         assert [len(complaints(c)) for c in others] == [1, 1] and complaints(lost) == []
         assert [c.raft()["term"] for c in others] == [term] * 2
 
 
-def test_a_restarted_coordinator_says_nothing_of_the_state_before_it_has_caught_up():
+def test_restarted_coordinator_serves_no_state_until_it_has_caught_up():
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
         spec = {"name": "mq", "connector_type": "mqtt", "params": {"host": "h"}}
         wait_until(lambda: cluster.api().post("connectors", spec).taken(), 30, "the connector")
@@ -122,15 +125,15 @@ def test_a_restarted_coordinator_says_nothing_of_the_state_before_it_has_caught_
             assert names == ["mq"] and coordinator.api.get("/ready").status == 200
 
 
-def test_a_group_whose_disks_take_longer_for_a_vote_than_an_election_may_elects_a_leader():
+def test_leader_is_elected_when_fsync_is_slower_than_the_election_timeout():
     cluster = Cluster(coordinators=3, workers=0, broker=False, env=slow_disk(sync_ms=200), coordinator_flags=["--raft-heartbeat-ms", "20", "--raft-election-ms", "150"])
-    with cluster:                        # waits for one
+    with cluster:  # Starting the cluster waits for a leader.
         spec = {"name": "mq", "connector_type": "mqtt", "params": {"host": "h"}}
         wait_until(lambda: cluster.api().post("connectors", spec).taken(), 30, "a write")
 
 
-def test_what_is_read_without_a_leader_says_since_when_it_is_old():
-    """A worker that dies then is lost to nobody: no list may pass for the present."""
+def test_reads_without_a_leader_are_marked_stale():
+    """Worker failures cannot be recorded without a leader, so no response may appear to be current."""
     def perun(*argv):
         return subprocess.run([binary(), *argv, "--server", survivor.url], capture_output=True, text=True, timeout=60)
     with Cluster(coordinators=3, workers=1, broker=False) as cluster:
@@ -146,10 +149,10 @@ def test_what_is_read_without_a_leader_says_since_when_it_is_old():
         assert survivor.api.get("/health").json["status"] == "no_leader"
         for command in (["get", "workers"], ["get", "pipelines"], ["top", "--once"], ["events"], ["describe", "worker", "w1"]):
             done = perun(*command)
-            assert done.returncode == 4 and done.stderr.startswith(f"perun: no leader since {since}: "), done
+            assert done.returncode == 4 and done.stderr.startswith(f"perun: no leader since {since}, "), done
         assert f"no leader since {since}" in perun("top", "--once").stdout
         assert json.loads(perun("get", "workers", "-o", "json").stdout)["stale_since"] == since
-        survivor.process.wait_line(" warn c1 leader_missing no leader: ", 30)
+        survivor.process.wait_line(" warn c1 leader_missing no Raft leader; ", 30)
         cluster.coordinators[1].start()
         cluster.wait_leader()
         assert perun("get", "workers").returncode == 0 and "stale_since" not in survivor.api.get("workers").json

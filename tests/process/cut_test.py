@@ -1,5 +1,7 @@
-"""Another number of replicas for a pipeline that remembers by its partition key (docs/adr/0014). Every result of every key is compared with ==: one input
-lost or doubled would shift all windows behind it. PERUN_CUTS sets how often the replicas go 2 -> 5 -> 3 (1)."""
+"""Tests rescaling a partitioned stateful pipeline (see ADR 0014).
+
+All results are compared exactly, because one lost or duplicated input would shift every later window of its key.
+PERUN_CUTS sets how often the replica count cycles through 2, 5 and 3 (default 1)."""
 import json
 import os
 import pathlib
@@ -13,7 +15,7 @@ from tests.harness.process import wait_until
 
 CUTS = int(os.environ.get("PERUN_CUTS", "1"))
 RATE = 500
-SENSORS = 97                             # of a Source, in turn
+SENSORS = 97  # Number of sensor ids that Source cycles through.
 LENGTH = 5
 PROGRAM = f"""
 stream In = SensorReading.from(mq, topic: "in/0")
@@ -46,23 +48,23 @@ def instances(cluster):
 
 
 def deploy(cluster, replicas, source=PROGRAM, **connector):
-    """With something in the window of each key."""
+    """Deploys the pipeline and puts two events into the window of each key. Returns the sink and the source."""
     cluster.add_mqtt_connector(**connector)
     assert cluster.api().post("pipeline-groups?wait=9", group(replicas, source)).json["status"] == "running"
     sums, seen = Sums(cluster.broker.port), Sink(cluster.broker.port, ["out/seen"], client_id="test-seen")
     events = Source(cluster.broker.port, ["in/0"]).publish(2 * SENSORS)
     assert seen.wait_distinct(2 * SENSORS)
     seen.close()
-    wait_until(lambda: all(p["has_state"] for p in instances(cluster)), 30, "the coordinators to know that all remember something")
+    wait_until(lambda: all(p["has_state"] for p in instances(cluster)), 30, "all replicas to report state")
     return sums, events
 
 
 def change(cluster, replicas, source=PROGRAM):
-    """Returns the warnings that something begins anew."""
+    """Changes the number of replicas and returns the warnings about state resets."""
     answer = cluster.api().put("pipeline-groups/g?wait=9", group(replicas, source))
     assert answer.json["status"] == "running", answer
-    wait_until(lambda: len(instances(cluster)) == replicas, 30, "those that leave to be gone")
-    return [d["message"] for d in answer.json["diagnostics"] if "begins anew" in d["message"]]
+    wait_until(lambda: len(instances(cluster)) == replicas, 30, "the removed replicas to stop")
+    return [d["message"] for d in answer.json["diagnostics"] if "is reset" in d["message"]]
 
 
 def go_on(sums):
@@ -76,15 +78,15 @@ def check_exact(cluster, sums, events):
     sums.close()
     assert cluster.events_of("state_lost") == []
     got, wanted = Counter(sums.sums), Counter(expected(events.sent))
-    assert (sorted((got - wanted).elements())[:10], sorted((wanted - got).elements())[:10]) == ([], []), "the first that are too many, and that are missing"
+    assert (sorted((got - wanted).elements())[:10], sorted((wanted - got).elements())[:10]) == ([], []), "the first unexpected results and the first missing results"
 
 
 def causes(cluster, count):
-    wait_until(lambda: len(cluster.events_of("state_lost")) >= count, 30, "the replicas to say that they begin anew")
+    wait_until(lambda: len(cluster.events_of("state_lost")) >= count, 30, "the replicas to report a state reset")
     return {e["why"] for e in cluster.events_of("state_lost")}
 
 
-def test_replicas_come_and_go_under_load_and_each_key_is_exact():
+def test_rescaling_under_load_keeps_the_state_of_every_key():
     with Cluster(coordinators=1, workers=3) as cluster:
         sums, events = deploy(cluster, 2)
         events.start(RATE)
@@ -94,7 +96,7 @@ def test_replicas_come_and_go_under_load_and_each_key_is_exact():
         check_exact(cluster, sums, events)
 
 
-def test_one_replica_becomes_several_and_one_again_and_no_wildcard_takes_the_marker():
+def test_rescaling_from_and_to_one_replica_hides_the_barrier_from_wildcards():
     source = PROGRAM.replace('"in/0"', '"#", dead_letter: "$dead"').replace("In.partition_by", "In.where(sensor is not null).partition_by")
     with Cluster(coordinators=1, workers=1) as cluster:
         dead, letters = Sink(cluster.broker.port, ["$dead"], client_id="test-dead"), []
@@ -109,13 +111,13 @@ def test_one_replica_becomes_several_and_one_again_and_no_wildcard_takes_the_mar
         assert letters == []
 
 
-def test_the_standby_of_a_new_replica_has_its_share():
+def test_standby_of_a_new_replica_has_its_partitions():
     source = PROGRAM.replace('"out/sums"', '"out/sums", qos: 2')
     with Cluster(coordinators=1, workers=3) as cluster:
         sums, events = deploy(cluster, 2, source)
         events.start(RATE)
         assert change(cluster, 3, source) == []
-        wait_until(lambda: all((p["standby"] or {}).get("in_sync") for p in instances(cluster)), 30, "all to have a standby again")
+        wait_until(lambda: all((p["standby"] or {}).get("in_sync") for p in instances(cluster)), 30, "all replicas to have an in-sync standby")
         cluster.worker(instances(cluster)[2]["worker_id"]).kill()
         go_on(sums)
         check_exact(cluster, sums, events)
@@ -129,8 +131,8 @@ def others(*topics, connector="mq", qos=1):
     PROGRAM + others("a/+/c", "a/b/+", "a/#"),
     PROGRAM + others("in/0", qos=0),
     PROGRAM + others("a", connector="twin"),
-], ids=["crossing-inside-a-third", "qos-0-inside-qos-1", "connectors-of-one-connection"])
-def test_what_comes_by_one_connection_is_kept_and_that_is_said(source):
+], ids=["overlapping-inside-a-third", "qos-0-inside-qos-1", "connectors-of-one-connection"])
+def test_state_is_kept_if_all_inputs_share_one_connection(source):
     with Cluster(coordinators=1, workers=1) as cluster:
         cluster.add_mqtt_connector("twin", topic="a")
         sums, events = deploy(cluster, 2, source)
@@ -141,22 +143,22 @@ def test_what_comes_by_one_connection_is_kept_and_that_is_said(source):
 
 @pytest.mark.parametrize("source, connector, cause", [
     (PROGRAM.replace("partition_by(sensor)", "partition_by([sensor, 1])"), {}, ""),
-    (PROGRAM.replace('"in/0"', '"in/0", qos: 0'), {}, "; its inputs have `qos: 0`, or `clean: true`"),
-    (PROGRAM, {"client": "paho"}, "; its connector has `client: paho`"),
-    (PROGRAM, {"clean": "true"}, "; its inputs have `qos: 0`, or `clean: true`"),
-    (PROGRAM + others("a/+", "+/b"), {}, "; its inputs come by several connections"),
-], ids=["computed-key", "qos-0", "paho", "clean", "crossing"])
-def test_what_cannot_be_kept_begins_anew_and_that_is_said_before_and_after(source, connector, cause):
+    (PROGRAM.replace('"in/0"', '"in/0", qos: 0'), {}, "; an input uses `qos: 0` or `clean: true`"),
+    (PROGRAM, {"client": "paho"}, "; the input connector uses `client: paho`"),
+    (PROGRAM, {"clean": "true"}, "; an input uses `qos: 0` or `clean: true`"),
+    (PROGRAM + others("a/+", "+/b"), {}, "; the pipeline reads from more than one connection"),
+], ids=["computed-key", "qos-0", "paho", "clean", "overlapping"])
+def test_unavoidable_state_reset_is_predicted_and_reported(source, connector, cause):
     with Cluster(coordinators=1, workers=1) as cluster:
         sums, events = deploy(cluster, 2, source, **connector)
         assert cluster.api().post("explain", group(3, source)).json["pipelines"][0]["keeps_state"] is False
-        assert change(cluster, 3, source) == ["`Sums` begins anew: it remembers nothing of before"]
-        assert causes(cluster, 2) == {"the update changed how replicas share events out: Sums" + cause}
+        assert change(cluster, 3, source) == ["the state of `Sums` is reset by this update"]
+        assert causes(cluster, 2) == {"the update changed the partitioning of Sums" + cause}
         check_anew(sums, events)
 
 
-@pytest.mark.parametrize("source, connector", [(PROGRAM + others("a/+", "+/b"), {}), (PROGRAM, {"client_id": "old"})], ids=["crossing", "client-id"])
-def test_nothing_is_promised_where_the_same_update_gives_up_a_session(source, connector):
+@pytest.mark.parametrize("source, connector", [(PROGRAM + others("a/+", "+/b"), {}), (PROGRAM, {"client_id": "old"})], ids=["overlapping", "client-id"])
+def test_explain_predicts_a_state_reset_if_the_rescale_also_drops_a_session(source, connector):
     with Cluster(coordinators=1, workers=1) as cluster:
         cluster.add_mqtt_connector("plain")
         for client in deploy(cluster, 2, source, **connector):
@@ -167,7 +169,7 @@ def test_nothing_is_promised_where_the_same_update_gives_up_a_session(source, co
 
 
 def check_anew(sums, events):
-    """The first two events of each key are forgotten, and none after them."""
+    """Asserts that the two events per key from deploy() were lost, and that all later events were counted."""
     events.publish(LENGTH * SENSORS).close()
     assert sums.wait_distinct(SENSORS)
     sums.wait_quiet()
@@ -183,17 +185,17 @@ def without_markers(workers, allowed=""):
     return cluster
 
 
-def test_a_broker_that_refuses_the_marker_stops_nothing():
+def test_pipeline_continues_if_the_broker_rejects_the_barrier():
     with without_markers(workers=1) as cluster:
         sums, events = deploy(cluster, 3)
         change(cluster, 2)
-        assert causes(cluster, 3) == {"the number of replicas changed, and the marker did not come in time: "
-                                      "let a backlog drain first, and allow $perun/cut/# at the broker"}
+        assert causes(cluster, 3) == {"the number of replicas changed, and the rescale marker did not arrive in time; "
+                                      "let any backlog drain first, and allow $perun/cut/# at the broker"}
         check_anew(sums, events)
 
 
-def test_a_broker_that_refuses_topics_with_a_dollar_gets_the_marker_without_and_it_is_no_event_for_others():
-    """As ejabberd does."""
+def test_barrier_falls_back_to_a_topic_without_a_dollar_that_other_pipelines_ignore():
+    """ejabberd is an example of a broker that rejects topics starting with $."""
     other = 'stream All = Any.from(mq, topic: "perun/#", dead_letter: "out/other").to(mq, topic: "out/other")\n'
     with without_markers(workers=1, allowed="topic readwrite perun/#\n") as cluster:
         sums, events = deploy(cluster, 2)
@@ -220,28 +222,28 @@ def with_subscriptions(*topics):
     return cluster
 
 
-def test_a_broker_need_not_allow_the_marker_without_a_dollar():
+def test_broker_need_not_allow_the_fallback_barrier_topic():
     with with_subscriptions("$perun/cut/#") as cluster:
         sums, events = deploy(cluster, 2)
         assert change(cluster, 3) == []
         check_exact(cluster, sums, events)
 
 
-def test_a_broker_that_refuses_the_subscription_to_the_marker_stops_nothing():
+def test_pipeline_continues_if_the_broker_rejects_the_barrier_subscription():
     with with_subscriptions() as cluster:
         sums, events = deploy(cluster, 2)
         change(cluster, 3)
-        assert causes(cluster, 3) == {"the number of replicas changed, and the broker refuses a subscription to $perun/cut/#: allow it"}
+        assert causes(cluster, 3) == {"the number of replicas changed, and the broker refused a subscription to $perun/cut/#; allow it in the broker's ACL"}
         check_anew(sums, events)
 
 
-def test_a_death_in_the_middle_is_told_and_stops_nothing():
-    """The broker holds the cut up: it refuses the marker."""
+def test_worker_crash_during_a_rescale_is_reported_and_the_pipeline_continues():
+    """The broker rejects the barrier message, which keeps the rescale in progress until the worker is killed."""
     with without_markers(workers=3) as cluster:
         sums, events = deploy(cluster, 2)
         assert cluster.api().put("pipeline-groups/g", group(3, PROGRAM)).status in (200, 202)
-        wait_until(lambda: cluster.api().get("pipeline-groups/g").json["rollout"]["state"] == "done", 30, "the cut to be ordered")
+        wait_until(lambda: cluster.api().get("pipeline-groups/g").json["rollout"]["state"] == "done", 30, "the rescale to start")
         cluster.worker(instances(cluster)[1]["worker_id"]).kill()
         assert causes(cluster, 3)
-        wait_until(lambda: cluster.api().get("pipeline-groups/g").json["status"] == "running", 60, "all to run")
+        wait_until(lambda: cluster.api().get("pipeline-groups/g").json["status"] == "running", 60, "all replicas to run")
         check_anew(sums, events)

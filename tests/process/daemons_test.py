@@ -1,4 +1,4 @@
-"""Section 8 of docs/api.md: flags, environment, config file, signals and exit codes of the daemons, and the local commands."""
+"""Tests the flags, environment variables, config files, signals and exit codes of the daemons and local commands."""
 import json
 import os
 import pathlib
@@ -30,7 +30,7 @@ def perun(*argv, env=None, stdin=None):
 
 @pytest.fixture
 def daemon(tmp_path):
-    """Starts daemons that end with the test."""
+    """Provides a function that starts a daemon. All daemons are stopped after the test."""
     started = []
 
     def start(*argv, name=None, env=None):
@@ -48,7 +48,7 @@ def up(port):
     return api
 
 
-# ---- flags -----------------------------------------------------------------------------------------------------------------------
+# Flags and configuration
 @pytest.mark.parametrize("command, flags", [("coordinator", COORDINATOR_FLAGS), ("server", WORKER_FLAGS), ("worker", WORKER_FLAGS)])
 def test_help_lists_every_flag(command, flags):
     done = perun(command, "--help")
@@ -81,12 +81,12 @@ def test_help_and_version_everywhere(command):
     ["get", "workers", "--server", "c1"], ["get", "workers", "--server", "ws://c1:9100"], ["get", "workers", "--timeout", "0"],
     ["get", "workers", "--timeout", "-1"], ["get", "workers", "--wait", "-1"],
 ])
-def test_wrong_usage_is_2_and_says_what(argv):
+def test_usage_error_exits_with_2_and_a_message(argv):
     done = perun(*argv)
     assert done.returncode == 2 and done.stdout + done.stderr != "", done
 
 
-def test_unknown_variables_are_no_error_and_port_has_none(daemon):
+def test_unknown_variables_and_perun_port_are_ignored(daemon):
     port = free_port()
     env = {"PERUN_PORT": str(free_port()), "PERUN_BIND": "127.0.0.9", "PERUN_TOMORROW": "x", "PERUN_EPHEMERAL": "true", "PERUN_LOG_FORMAT": "json",
            "PERUN_COORDINATOR_RATE_LIMIT": "1"}
@@ -97,8 +97,9 @@ def test_unknown_variables_are_no_error_and_port_has_none(daemon):
     assert 429 in [api.delete("connectors/none").status for _ in range(5)]
 
 
-def test_variables_that_kubernetes_injects_for_services_are_not_ours(daemon):
-    """A service named perun-metrics gives all containers of its namespace these."""
+def test_kubernetes_service_variables_are_ignored(daemon):
+    """Kubernetes sets these variables in every container of a namespace that has services named perun and
+    perun-metrics."""
     address, port = "tcp://10.0.0.1:9100", free_port()
     env = {name + suffix: value for name in ("PERUN", "PERUN_METRICS") for suffix, value in {
         "_SERVICE_HOST": "10.0.0.1", "_SERVICE_PORT": "9100", "_PORT": address, "_PORT_9100_TCP": address, "_PORT_9100_TCP_PROTO": "tcp",
@@ -107,7 +108,7 @@ def test_variables_that_kubernetes_injects_for_services_are_not_ours(daemon):
     up(port)
 
 
-def test_the_flag_wins_over_the_environment_and_that_over_the_file(daemon, tmp_path):
+def test_flag_overrides_environment_which_overrides_config_file(daemon, tmp_path):
     config = tmp_path / "perun.json"
     ports = [free_port(), free_port()]
     config.write_text(json.dumps({"port": ports[0], "worker-id": "from-file", "max-pipelines": 7, "label": ["zone=a"]}))
@@ -119,14 +120,14 @@ def test_the_flag_wins_over_the_environment_and_that_over_the_file(daemon, tmp_p
 
 
 @pytest.mark.parametrize("content", ["", "[]", '{"prt": 1}', '{"port": "x"}', '{"port": 1, "port": 2}', '{"port": {}}'])
-def test_a_bad_config_file_is_usage(tmp_path, content):
+def test_invalid_config_file_is_a_usage_error(tmp_path, content):
     config = tmp_path / "perun.json"
     config.write_text(content)
     done = perun("--config", config, "coordinator")
     assert done.returncode == 2 and done.stdout + done.stderr != "", done
 
 
-# ---- starting and stopping ---------------------------------------------------------------------------------------------------------
+# Startup and shutdown
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signals_stop_cleanly(daemon, tmp_path, number):
     ports = [free_port(), free_port()]
@@ -138,8 +139,8 @@ def test_signals_stop_cleanly(daemon, tmp_path, number):
 
 
 @pytest.mark.parametrize("argv", [("coordinator", "--data-dir", "d"), ("server",)], ids=["coordinator", "server"])
-def test_children_that_it_never_started_leave_no_zombies(daemon, tmp_path, argv):
-    """As process 1 of a container it is given those whose parents died: of a health check that was cut short, of a shell."""
+def test_inherited_child_processes_are_reaped(daemon, tmp_path, argv):
+    """As PID 1 of a container, a daemon inherits orphaned processes, for example from an aborted health check."""
     def children():
         stats = [path.read_text().rsplit(")", 1)[1].split() for path in pathlib.Path("/proc").glob("[0-9]*/stat")]
         return [state for state, parent, *_ in stats if int(parent) == process.pid]
@@ -149,9 +150,9 @@ def test_children_that_it_never_started_leave_no_zombies(daemon, tmp_path, argv)
     process.start()
     try:
         up(port)
-        wait_until(lambda: len(children()) == 1, 5, "the child that it is given")
+        wait_until(lambda: len(children()) == 1, 5, "the inherited child")
         fifo.write_text("")
-        wait_until(lambda: children() == [], 5, "the child that has ended to be gone")
+        wait_until(lambda: children() == [], 5, "the exited child to be reaped")
     finally:
         process.stop()
 
@@ -160,16 +161,17 @@ AT_NICENESS = "import os, sys; os.setpriority(os.PRIO_PROCESS, 0, int(sys.argv[1
 
 
 @pytest.mark.parametrize("given, wanted", [(0, -10), (1, 1)])
-def test_a_coordinator_goes_first_where_that_is_allowed_and_nobody_said_otherwise(tmp_path, given, wanted):
+def test_coordinator_raises_its_priority_unless_a_nice_value_is_set(tmp_path, given, wanted):
     if subprocess.run([sys.executable, "-c", AT_NICENESS, "-10", "true"], capture_output=True, check=False).returncode != 0:
-        given = wanted = max(1, os.getpriority(os.PRIO_PROCESS, 0))             # no nicer than needed: on a busy machine it would hardly run
+        # Use the smallest possible nice value, or the process could starve on a busy machine.
+        given = wanted = max(1, os.getpriority(os.PRIO_PROCESS, 0))
     process = Process("c", [sys.executable, "-c", AT_NICENESS, given, binary(), "coordinator", "--port", free_port(), "--ephemeral"], tmp_path).start()
     process.wait_line(" listening ")
     assert os.getpriority(os.PRIO_PROCESS, process.pid) == wanted
     process.stop()
 
 
-def test_while_it_answers_the_last_requests_it_takes_no_new_ones(daemon, tmp_path):
+def test_shutdown_finishes_pending_requests_and_rejects_new_ones(daemon, tmp_path):
     port = free_port()
     process = daemon("coordinator", "--port", port, "--data-dir", tmp_path / "d")
     up(port)
@@ -177,19 +179,19 @@ def test_while_it_answers_the_last_requests_it_takes_no_new_ones(daemon, tmp_pat
     api, answers = Api(f"http://127.0.0.1:{port}"), []
     capacity = {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 10}
     worker = {"worker_id": "w1", "address": "http://127.0.0.1:1", "api_key": "", "capacity": capacity}
-    wait_until(lambda: api.post("workers/register", worker).status == 201, 10, "a leader to register a worker that never runs anything")
+    wait_until(lambda: api.post("workers/register", worker).status == 201, 10, "the fake worker to be registered")
     caller = threading.Thread(target=lambda: answers.append(Api(api.url).post("pipeline-groups?wait=9", spec)))
     caller.start()
-    wait_until(lambda: api.get("pipeline-groups/g").status == 200, 5, "the group, which waits for its worker")
+    wait_until(lambda: api.get("pipeline-groups/g").status == 200, 5, "the group to be created")
     process.signal(signal.SIGTERM)
-    refused = wait_until(lambda: (answer := api.get("pipeline-groups/g")).status != 200 and answer, 5, "a refusal")
+    refused = wait_until(lambda: (answer := api.get("pipeline-groups/g")).status != 200 and answer, 5, "a request to be rejected")
     assert (refused.status, refused.json["code"]) == (503, "shutting_down")
     caller.join()
     assert answers[0].status == 201 and answers[0].json["status"] == "deploying", answers
     assert process.wait() == 0
 
 
-def test_a_port_in_use_and_a_folder_in_use_stop_the_start(daemon, tmp_path):
+def test_startup_fails_if_the_port_or_data_directory_is_in_use(daemon, tmp_path):
     port = free_port()
     daemon("coordinator", "--port", port, "--data-dir", tmp_path / "d")
     up(port)
@@ -201,7 +203,7 @@ def test_a_port_in_use_and_a_folder_in_use_stop_the_start(daemon, tmp_path):
     assert up(port).get("/livez").status == 200
 
 
-def test_a_folder_of_another_node_is_refused(daemon, tmp_path):
+def test_data_directory_of_another_node_is_rejected(daemon, tmp_path):
     ports = [free_port(2), free_port(2)]
     peers = ",".join(f"http://127.0.0.1:{p}" for p in ports)
     first = daemon("coordinator", "--port", ports[0], "--raft-peers", peers, "--raft-node-id", 1, "--data-dir", tmp_path / "d")
@@ -212,7 +214,7 @@ def test_a_folder_of_another_node_is_refused(daemon, tmp_path):
     assert second.wait() == 1
 
 
-def test_ephemeral_forgets_and_a_folder_remembers(daemon, tmp_path):
+def test_state_persists_with_data_dir_but_not_with_ephemeral(daemon, tmp_path):
     port = free_port()
     for flags, left in ((["--ephemeral"], 0), (["--data-dir", tmp_path / "d"], 1)):
         process = daemon("coordinator", "--port", port, *flags)
@@ -227,11 +229,11 @@ def test_ephemeral_forgets_and_a_folder_remembers(daemon, tmp_path):
     assert not (tmp_path / "perun-data").exists()
 
 
-def test_a_process_that_is_superseded_exits_with_5():
-    """Its successor came while it was out of reach."""
+def test_superseded_worker_exits_with_5():
+    """A second worker registers with the same id while the first worker is frozen."""
     with Cluster(coordinators=1, workers=1, broker=False, is_patient=False) as cluster:
         first = cluster.workers[0].process
-        first.wait_line("identified via WebSocket")              # both write to one list
+        first.wait_line("identified via WebSocket")  # Both processes append their output to the same list of lines.
         first.freeze()
         said = len(first.lines)
         cluster.workers[0].port = free_port()
@@ -239,11 +241,11 @@ def test_a_process_that_is_superseded_exits_with_5():
         second.wait_line("identified via WebSocket", since=said)
         first.thaw()
         assert first.wait() == 5
-        wait_until(lambda: cluster.worker_states()["w1"] == "ready", 5, "the newer one to be ready")
+        wait_until(lambda: cluster.worker_states()["w1"] == "ready", 5, "the new worker to be ready")
         assert second.is_alive()
 
 
-def test_a_deleted_worker_exits_and_stays_out():
+def test_deleted_worker_exits_and_does_not_reregister():
     with Cluster(coordinators=1, workers=1, broker=False) as cluster:
         assert cluster.api().delete("workers/w1?force=true").json == {"deleted": True}
         cluster.workers[0].process.wait()
@@ -252,20 +254,20 @@ def test_a_deleted_worker_exits_and_stays_out():
         cluster.wait_workers_ready()
 
 
-def test_port_0_of_a_worker_and_the_extra_listener(daemon):
+def test_worker_supports_port_0_and_a_separate_metrics_port(daemon):
     extra = free_port()
     process = daemon("server", "--port", 0, "--metrics", "--metrics-port", extra)
     process.wait_line("listening")
     assert b"perun_build_info" in wait_until(lambda: urllib.request.urlopen(f"http://127.0.0.1:{extra}/metrics", timeout=PATIENCE_S).read(), 5)
 
 
-# ---- what the log says -------------------------------------------------------------------------------------------------------------
-def test_the_sentences_that_drivers_grep_for():
+# Log messages
+def test_log_phrases_used_by_the_e2e_suites_are_present():
     with Cluster(coordinators=1, workers=2, broker=False) as cluster:
         coordinator, worker = cluster.coordinators[0].process, cluster.workers[0].process
         assert f"as 'w1' at {cluster.peer_urls[0]}" in worker.wait_line("Registered with coordinator")
         worker.wait_line("identified via WebSocket")
-        wait_until(lambda: any("identified via WebSocket" in line and "w1" in line for line in coordinator.lines), 10, "w1 to be named")
+        wait_until(lambda: any("identified via WebSocket" in line and "w1" in line for line in coordinator.lines), 10, "the coordinator to log the connection of w1")
         assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": f"p{n}", "source": PROGRAM} for n in range(4)]}).status == 201
         cluster.workers[0].kill()
         assert "w1" in coordinator.wait_line("WebSocket disconnected")
@@ -273,13 +275,13 @@ def test_the_sentences_that_drivers_grep_for():
         assert "triggering failover" in line and "w1" in line and " warn c1 worker_lost " in line
 
 
-# ---- health without a leader -----------------------------------------------------------------------------------------------------------
-def test_without_a_majority_it_lives_but_is_not_ready():
+# Health endpoints without a leader
+def test_coordinator_without_a_majority_is_live_but_not_ready():
     with Cluster(coordinators=3, workers=1, broker=False) as cluster:
         survivor = cluster.coordinators[0]
         for other in cluster.coordinators[1:]:
             other.kill()
-        wait_until(lambda: survivor.api.get("/readyz").status == 503, 10, "not ready")
+        wait_until(lambda: survivor.api.get("/readyz").status == 503, 10, "/readyz to fail")
         shown = survivor.api.get("/readyz").json
         assert shown["status"] == "not_ready" and shown["role"] == "coordinator"
         checks = {c["name"]: c["ok"] for c in shown["checks"]}
@@ -292,8 +294,8 @@ def test_without_a_majority_it_lives_but_is_not_ready():
         assert survivor.api.get("workers").status == 200 and survivor.api.get("topology").status == 200
 
 
-# ---- local commands --------------------------------------------------------------------------------------------------------------------
-def test_check_says_ok_or_where(tmp_path):
+# Local commands
+def test_check_reports_success_or_the_error_location(tmp_path):
     good, bad = tmp_path / "good.vpl", tmp_path / "bad.vpl"
     good.write_text(PROGRAM + "let x = 1\n")
     bad.write_text(PROGRAM + "stream Bad = Reading.where(temperature >)\n")
@@ -322,7 +324,7 @@ def test_simulate_counts(tmp_path, events, name):
             assert part in " ".join((done.stdout + done.stderr).split()), (flags, done)
 
 
-def test_a_wait_in_vain_is_4_and_no_server_is_3():
+def test_wait_timeout_exits_with_4_and_unreachable_server_with_3():
     with Cluster(coordinators=1, workers=1, broker=False) as cluster:
         env = {"PERUN_SERVER": cluster.peer_urls[0], "PERUN_WAIT": "30"}
         group = json.dumps({"name": "g", "pipelines": [{"name": "p", "source": PROGRAM}]})

@@ -1,5 +1,8 @@
-"""Twenty writes are on two disks of three, and one of these is damaged. It comes back together with the coordinator that never had them: they are
-a majority, and must not be one. And a state that is damaged in memory."""
+"""Tests corruption of a coordinator's disk and memory.
+
+In the disk tests, twenty writes are stored on two of three coordinators, and one of the two copies is then corrupted.
+The corrupted coordinator restarts together with the coordinator that missed the writes. These two must not elect a
+leader, because that would lose the writes."""
 import os
 import pathlib
 import re
@@ -12,7 +15,8 @@ from tests.harness.cluster import Cluster
 from tests.harness.process import wait_until
 from tests.process.members_test import names, write
 
-COMPARED_ENTRIES = 1100                  # among so many entries of the log all members compare their states (node_state_check.c)
+# Enough log entries to trigger one state comparison between the coordinators (see node_state_check.c).
+COMPARED_ENTRIES = 1100
 WRITERS = 20
 WRITTEN = [f"n{number}" for number in range(20)]
 
@@ -63,7 +67,8 @@ def older_copy_instead(folder, older):
 
 
 def older_copy_over_it(folder, older):
-    shutil.copytree(older, folder, dirs_exist_ok=True)       # as cp -a does: the files stay the same ones
+    # Like cp -a, this overwrites the files in place and keeps their inodes.
+    shutil.copytree(older, folder, dirs_exist_ok=True)
 
 
 FOLLOWS, ENDS = "votes=false", "start_failed"
@@ -73,12 +78,12 @@ DAMAGES = [(one_bit, FOLLOWS, "log-0"), (cut, FOLLOWS, "log-0"), (zeroed, FOLLOW
 
 
 @pytest.mark.parametrize("damage, outcome, words", DAMAGES, ids=[row[0].__name__ for row in DAMAGES])
-def test_nothing_acknowledged_is_lost(damage, outcome, words):
+def test_disk_corruption_loses_no_acknowledged_write(damage, outcome, words):
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
         hurt, sound, away = cluster.coordinators
         older = cluster.folder / "older"
         write(cluster, "first")
-        wait_until(lambda: all(names(c) == {"first"} for c in cluster.coordinators), 30, "all to know that all vote")
+        wait_until(lambda: all(names(c) == {"first"} for c in cluster.coordinators), 30, "all coordinators to apply the membership changes and the first write")
         hurt.kill()
         shutil.copytree(hurt.data_dir, older)
         away.kill()
@@ -103,7 +108,7 @@ def test_nothing_acknowledged_is_lost(damage, outcome, words):
 
 
 def turn_memory(process, old, new):
-    """Wherever `old` is in what a process that stands still has allocated."""
+    """Replaces every occurrence of `old` with `new` in the heap of a stopped process."""
     areas = [line.split() for line in pathlib.Path(f"/proc/{process.pid}/maps").read_text().splitlines()]
     with open(f"/proc/{process.pid}/mem", "r+b", buffering=0) as memory:
         for begin, end in ([int(at, 16) for at in area[0].split("-")] for area in areas if area[1] == "rw-p" and area[5:] in ([], ["[heap]"])):
@@ -124,14 +129,14 @@ def write_past_a_comparison(cluster):
         list(pool.map(write, range(WRITERS)))
 
 
-def test_a_coordinator_whose_state_is_not_that_of_the_others_says_so():
+def test_coordinator_logs_diverged_state():
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
         spec = {"name": "turned", "connector_type": "console", "description": "as it was written"}
         wait_until(lambda: cluster.api().post("connectors", spec).taken(), 30, "a connector")
-        wait_until(lambda: all(names(c) == {"turned"} for c in cluster.coordinators), 30, "the connector everywhere")
+        wait_until(lambda: all(names(c) == {"turned"} for c in cluster.coordinators), 30, "the connector on all coordinators")
         leader = cluster.wait_leader()
         hurt = next(c for c in cluster.coordinators if c is not leader)
-        hurt.process.freeze()            # so that nothing is freed between reading and writing
+        hurt.process.freeze()  # Prevent the process from freeing memory while it is being patched.
         turn_memory(hurt.process, b"as it was written", b"as a bug makes it")
         hurt.process.thaw()
 
@@ -139,7 +144,8 @@ def test_a_coordinator_whose_state_is_not_that_of_the_others_says_so():
             return [c for c in cluster.coordinators if any(" state_diverged " in line for line in c.process.lines)]
         write_past_a_comparison(cluster)
         said = wait_until(is_said, 30, "state_diverged")
-        assert said == [hurt] or cluster.leader() is not leader          # if that one came to lead, the others differ from it
+        # If the corrupted coordinator became the leader, the other coordinators report the divergence instead.
+        assert said == [hurt] or cluster.leader() is not leader
         for coordinator in cluster.coordinators:
             coordinator.process.stop()
-            coordinator.process.lines.clear()                            # the end of a cluster takes such a line for a fault
+            coordinator.process.lines.clear()  # Cluster.__exit__ would fail the test if it found a state_diverged line.

@@ -1,5 +1,6 @@
-"""The dashboard on generated data: a real coordinator, whose scripted workers say that they run 1,000 pipelines. Only what holds on a machine of
-any speed is asserted; times are figures of `bench/run dashboard`."""
+"""Tests the dashboard with 1,000 pipelines, using a real coordinator and scripted workers.
+
+No assertion depends on the speed of the machine. `bench/run dashboard` measures the timings."""
 import contextlib
 import random
 
@@ -12,7 +13,7 @@ from tests.harness.process import wait_until
 
 WORKERS, GROUPS, EACH = (0, 1, 2, 3, 4, 7, 10, 11), 10, 100
 SOURCE = '# Warn above 80 bar.\nstream High = Press.from(plant, topic: "press/+")\n    .where(running == true)\n    .where(pressure > 80)\n    .to(plant, topic: "high")\n'
-SCREENS = {"": "Doubled", "pipelines": "hall-0/press-3", "p/hall-0/press-3": "pressure > 80", "g/hall-0": "Pipeline press-0: new",
+SCREENS = {"": "Duplicates", "pipelines": "hall-0/press-3", "p/hall-0/press-3": "pressure > 80", "g/hall-0": "Pipeline press-0: added",
            "deploy/hall-0/press-3": "no problems", "connectors": "plant", "events": "hall-0 was created", "cluster": "edge-7"}
 KEY_CODES = {"Tab": 9, "Enter": 13, "Escape": 27, "End": 35, "ArrowLeft": 37, "ArrowRight": 39, "ArrowDown": 40}
 
@@ -26,7 +27,7 @@ def workers():
         for n in range(GROUPS):
             pipelines = [{"name": f"press-{n * EACH + i}", "source": SOURCE} for i in range(EACH)]
             assert cluster.api().post("pipeline-groups?wait=0", {"name": f"hall-{n}", "pipelines": pipelines}).status == 201
-        wait_until(lambda: [status for _, status in cluster.placements().values()] == ["Running"] * GROUPS * EACH, 120, "all to run", every=0.2)
+        wait_until(lambda: [status for _, status in cluster.placements().values()] == ["Running"] * GROUPS * EACH, 120, "all pipelines to run", every=0.2)
         for worker in made:
             count(worker)
         yield cluster.coordinators[0].url, made
@@ -41,7 +42,7 @@ def count(worker):
 
 @pytest.fixture(scope="module")
 def page(workers, tmp_path_factory):
-    """One for all tests: what it has loaded and what it keeps adds up."""
+    """A page shared by all tests, so that the size and memory budgets cover every screen."""
     with Page(tmp_path_factory.mktemp("page")) as opened:
         opened.open(f"{workers[0]}/ui/")
         opened.wait_text("1234k", ".figures")
@@ -52,7 +53,7 @@ def show(page, screen):
     page.run(f"location.hash = '#/{screen}'")
     page.wait_text(SCREENS[screen], f"main.screen-{screen.split('/')[0] or 'overview'}")
     if screen == "":
-        wait_until(lambda: page.run("document.querySelectorAll('.tile').length") == GROUPS * EACH, 60, "all tiles: they come in some frames")
+        wait_until(lambda: page.run("document.querySelectorAll('.tile').length") == GROUPS * EACH, 60, "all tiles to be rendered")
 
 
 def press(page, *keys):
@@ -62,7 +63,7 @@ def press(page, *keys):
         page("Input.dispatchKeyEvent", type="keyUp", key=key)
 
 
-def test_the_keyboard_reaches_everything(page):
+def test_keyboard_navigation(page):
     def focus(what="title"):
         return page.run(f"document.activeElement.{what}")
     show(page, "")
@@ -73,7 +74,7 @@ def test_the_keyboard_reaches_everything(page):
         assert focus() == name
     assert page.run("(s => [s.outlineStyle, s.outlineWidth])(getComputedStyle(document.activeElement))") == ["solid", "2px"]
     press(page, "Tab")
-    assert focus("textContent") == "edge-1"                        # one stop for all tiles of a worker
+    assert focus("textContent") == "edge-1"  # All tiles of a worker share one tab stop.
     for digit, screen in enumerate(("pipelines", "deploy", "connectors", "events", "cluster"), 2):
         press(page, str(digit))
         wait_until(lambda s=screen: page.run("document.querySelector('main').className") == f"screen-{s}", 60, screen)
@@ -85,7 +86,7 @@ def test_the_keyboard_reaches_everything(page):
     assert focus("id") != "source" and page.run("document.querySelector('#source').value") == SOURCE
 
 
-def test_every_screen_can_be_read_in_both_themes_and_at_three_widths(page):
+def test_every_screen_is_readable_in_both_themes_and_at_three_widths(page):
     for screen in SCREENS:
         show(page, screen)
         assert page.faint_texts() == [], screen
@@ -94,21 +95,21 @@ def test_every_screen_can_be_read_in_both_themes_and_at_three_widths(page):
             wait_until(lambda w=width: page.run("[innerWidth, document.documentElement.scrollWidth]") == [w, w], 30, f"{screen!r} to fit into {width}")
 
 
-def test_a_list_draws_what_can_be_seen(page):
+def test_list_renders_only_visible_rows(page):
     show(page, "pipelines")
     page.run("scrollTo(0, 1e6)")
     page.wait_text("hall-9/press-999", "#rows")
     assert page.run("document.querySelectorAll('#rows tr').length") < 50
 
 
-def test_a_worker_shows_its_own_pipelines_with_the_busiest_first(workers, page):
+def test_worker_filter_lists_the_busiest_pipelines_first(workers, page):
     page.run("location.hash = '#/pipelines/worker:edge-1'")
     page.wait_text(f"all\n{len(workers[1][1].assigned)}", "#chips")
     assert page.text("[aria-sort=descending]") == "In /s ↓"
     page.run("document.querySelector('[data-sort=path]').click()")
 
 
-def test_a_thousand_tiles_outlive_two_losses_within_the_budgets(workers, page):
+def test_tiles_are_reused_across_two_failovers_within_the_size_budgets(workers, page):
     url, (*_, first, second) = workers
     for screen in reversed(SCREENS):
         show(page, screen)
@@ -116,21 +117,22 @@ def test_a_thousand_tiles_outlive_two_losses_within_the_budgets(workers, page):
     for worker in first, second:
         had = len(worker.assigned)
         worker.abort()
-        page.wait_text(f"its {had} pipelines ran elsewhere", ".verdict")
+        page.wait_text(f"Its {had} pipelines failed over", ".verdict")
     living = "[...document.querySelectorAll('.worker:not(.gone) .tile.run')].filter(tile => tile.isOld).length"
-    wait_until(lambda: page.run(living) == GROUPS * EACH, 60, "the same tiles on living workers")
+    wait_until(lambda: page.run(living) == GROUPS * EACH, 60, "the same tiles to appear on the surviving workers")
     assert page.faint_texts() == []
     show(page, "events")
-    wait_until(lambda: " moved" in page.run("document.querySelector('.story.bad pre').textContent"), 60, "the last fact of the loss")
+    wait_until(lambda: " moved" in page.run("document.querySelector('.story.bad pre').textContent"), 60, "the last event of the failover")
     page("HeapProfiler.collectGarbage")
     assert page("Runtime.getHeapUsage")["usedSize"] < 50e6
     assert 0 < page.file_bytes() <= 300 * 1024
     assert [asked for asked in page.requests if not asked.startswith(url + "/")] == []
-    assert [p for p in page.problems if p.get("entry", {}).get("source") != "network"] == []          # scripted workers have no port for questions
+    # Network errors are expected, because scripted workers have no HTTP API.
+    assert [p for p in page.problems if p.get("entry", {}).get("source") != "network"] == []
 
 
-def test_a_page_that_only_looks_asks_for_nothing(page):
-    """Members and counters come by the one stream."""
+def test_idle_page_sends_no_requests(page):
+    """Member status and counters arrive through the event stream."""
     show(page, "cluster")
     updates = "import('./store.js').then(store => new Promise(done => { let n = 4; const stop = store.watch(() => --n || done(stop())); }))"
 

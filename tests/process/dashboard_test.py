@@ -1,4 +1,4 @@
-"""The dashboard in a real browser, on a real cluster."""
+"""Tests the dashboard in headless Chromium against a real cluster."""
 import contextlib
 import gzip
 import itertools
@@ -19,7 +19,7 @@ from tests.harness.load import Source
 from tests.harness.process import ROOT, wait_until
 from tests.process.conftest import deploy_filters, filter_program
 
-# For each tile: the worker whose card it lies in, and whether that worker is gone.
+# JavaScript that returns, for each pipeline tile, its text and whether its worker is lost.
 TILES = "[...document.querySelectorAll('.tile')].map(t => { const card = t.closest('.worker'); return [t.textContent, card.classList.contains('gone')]; })"
 
 
@@ -29,64 +29,66 @@ def page(tmp_path):
         yield opened
 
 
-def test_a_killed_worker_is_a_sentence_and_its_pipelines_travel(cluster, page):
+def test_overview_shows_a_worker_failover(cluster, page):
     pairs = deploy_filters(cluster)
     source = Source(cluster.broker.port, list(pairs))
     source.start(200)
     try:
         page.open(f"{cluster.coordinators[0].url}/ui")
-        page.wait_text("All 4 pipelines run", "h1")
+        page.wait_text("All 4 pipelines running", "h1")
         assert page.run("location.pathname") == "/ui/"
         assert page.run("document.querySelectorAll('.tile').length") == 4
         victim = next(w for w in cluster.workers if w.id == cluster.placements()["filters/p0"][0])
         victim.kill()
         page.wait_text(f"{victim.id} was lost", ".verdict")
-        page.wait_text("elsewhere after", ".verdict")
-        wait_until(lambda: not any(is_gone for _, is_gone in page.run(TILES)), 30, "every tile on a living worker")
-        wait_until(lambda: page.text(".figures div:nth-child(3)").split()[:2] == ["Lost", "0"], 60, "the counters, which come after the history")
-        page.wait_text("after its last sign of life", "#side")
-        cluster.wait_leader().kill()                              # whoever served the page: another coordinator answers it from now on
-        page.wait_text("1 coordinator away", "h1")
+        page.wait_text("failed over in", ".verdict")
+        wait_until(lambda: not any(is_gone for _, is_gone in page.run(TILES)), 30, "all tiles to move to surviving workers")
+        wait_until(lambda: page.text(".figures div:nth-child(3)").split()[:2] == ["Lost", "0"], 60, "the counters to load")
+        page.wait_text("after its last message", "#side")
+        cluster.wait_leader().kill()  # If the leader served the page, the page must switch to another coordinator.
+        page.wait_text("1 coordinator unreachable", "h1")
     finally:
         source.close()
     ours = [c.url + "/" for c in cluster.coordinators]
     assert [url for url in page.requests if not url.startswith(tuple(ours))] == []
-    assert [p for p in page.problems if p.get("entry", {}).get("source") != "network"] == []       # the killed one was heard of
+    # Network errors are expected from the killed coordinator.
+    assert [p for p in page.problems if p.get("entry", {}).get("source") != "network"] == []
 
 
-def test_who_comes_after_a_large_loss_reads_the_whole_story(page):
+def test_page_opened_after_a_large_failover_shows_all_of_it(page):
     with Cluster(coordinators=1, workers=2, worker_flags=["--max-pipelines", "400"]) as cluster:
         assert cluster.api().post("workers/w2/drain").status in (200, 202)
-        deploy_filters(cluster, 310)                                  # two events of each move: more than a page asks for at first
+        # Each migration adds two events, so the total exceeds the page's initial history request.
+        deploy_filters(cluster, 310)
         assert cluster.api().post("workers/w2/undrain").status == 200
-        wait_until(lambda: cluster.worker_states()["w2"] == "ready", 30, "w2 to take pipelines again")
+        wait_until(lambda: cluster.worker_states()["w2"] == "ready", 30, "w2 to accept pipelines again")
         cluster.worker("w1").kill()
-        wait_until(lambda: len(cluster.api().get("events?last=1000&kind=migration_completed").json["events"]) == 310, 60, "the moves")
+        wait_until(lambda: len(cluster.api().get("events?last=1000&kind=migration_completed").json["events"]) == 310, 60, "all migrations to complete")
         page.open(f"{cluster.coordinators[0].url}/ui")
-        page.wait_text("its 310 pipelines ran elsewhere", ".verdict")
-        page.wait_text("until all 310 pipelines ran again", "#side")
-        assert "looks for a worker" not in page.text("#now")
+        page.wait_text("Its 310 pipelines failed over", ".verdict")
+        page.wait_text("until all 310 pipelines resumed", "#side")
+        assert "needs a worker" not in page.text("#now")
         page.run("location.hash = '#/g/filters'")
         page.wait_text("and 280 more", "#difference")
         assert page.run("document.querySelector('[data-all]').click(); document.querySelectorAll('.facts a, #difference h3').length") == 620
 
 
-def test_what_nobody_can_take_over_and_who_cannot_be_elected_is_said(cluster, page):
+def test_page_reports_missing_failover_capacity_and_a_lost_majority(cluster, page):
     deploy_filters(cluster, 1)
     page.open(f"{cluster.coordinators[0].url}/ui")
-    page.wait_text("The pipeline runs", "h1")
+    page.wait_text("1 pipeline running", "h1")
     holder = cluster.placements()["filters/p0"][0]
-    for worker in sorted(cluster.workers, key=lambda w: w.id == holder):                  # the one that has it last
+    for worker in sorted(cluster.workers, key=lambda w: w.id == holder):  # Kill the pipeline's worker last.
         worker.kill()
-        wait_until(lambda w=worker: cluster.worker_states()[w.id] == "unhealthy", 30, "the loss")
-    page.wait_text("no other worker can take its pipeline", "body")
+        wait_until(lambda w=worker: cluster.worker_states()[w.id] == "unhealthy", 30, "the worker to be marked unhealthy")
+    page.wait_text("No other worker can take over its pipeline", "body")
     for coordinator in cluster.coordinators[1:]:
         coordinator.kill()
-    page.wait_text("1 of 3 answer", "#notice")
-    page.wait_text("what runs is not known", "h1")
+    page.wait_text("1 of 3 reachable", "#notice")
+    page.wait_text("pipeline status is unknown", "h1")
 
 
-def test_inputs_that_a_broker_forgot_are_not_called_kept(single, page):
+def test_lost_broker_session_is_shown_as_possible_input_loss(single, page):
     deploy_filters(single, 2)
     page.open(f"{single.coordinators[0].url}/ui")
     page.wait_text("No input lost", ".verdict")
@@ -97,7 +99,7 @@ def test_inputs_that_a_broker_forgot_are_not_called_kept(single, page):
     page.wait_text("may have lost inputs", "#now")
 
 
-def test_inputs_that_come_again_are_counted_as_doubled(single, page):
+def test_repeated_inputs_are_counted_as_duplicates(single, page):
     single.add_mqtt_connector()
     numbered = filter_program("in/0", "out/0").replace('"in/0"', '"in/0", sequence: "seq"')
     assert single.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": numbered}]}).json["status"] == "running"
@@ -107,33 +109,33 @@ def test_inputs_that_come_again_are_counted_as_doubled(single, page):
         source.client.publish("in/0", json.dumps({"event_type": "SensorReading", "seq": seq}), qos=1).wait_for_publish(10)
     source.close()
     wait_until(lambda: single.api().get("summary").json["events_in"] == 6, 60, "all inputs to be counted")
-    page.wait_text("Doubled\n2\n", ".figures")
+    page.wait_text("Duplicates\n2\n", ".figures")
     assert single.api().get("workers/w1").json["memory_used_bytes"] > 1 << 20
 
 
-def test_a_page_leaves_a_coordinator_that_stands_still(cluster, page):
+def test_page_switches_away_from_a_frozen_coordinator(cluster, page):
     home = next(c for c in cluster.coordinators if c is not cluster.wait_leader())
     page.open(f"{home.url}/ui/#/cluster")
-    page.wait_text("one more may fail", "h1")
+    page.wait_text("can tolerate 1 coordinator failure", "h1")
     home.process.freeze()
-    page.wait_text("away", f"[data-key=m{home.id}]")
-    wait_until(lambda: page.text("#link") in [c.url.removeprefix("http://") for c in cluster.alive()], 60, "the page to name another one")
+    page.wait_text("unreachable", f"[data-key=m{home.id}]")
+    wait_until(lambda: page.text("#link") in [c.url.removeprefix("http://") for c in cluster.alive()], 60, "the page to connect to another coordinator")
 
 
-def test_who_leads_how_many_may_fail_and_which_versions_run(page):
+def test_cluster_screen_shows_fault_tolerance_and_versions(page):
     with Cluster(coordinators=5, workers=1, broker=False) as cluster:
         page.open(f"{cluster.coordinators[0].url}/ui/#/cluster")
-        page.wait_text("2 more may fail", "h1")
-        page.wait_text("All run version", ".verdict")
+        page.wait_text("can tolerate 2 coordinator failures", "h1")
+        page.wait_text("All nodes run version", ".verdict")
         capacity = {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 1}
         late = {"worker_id": "late", "address": "http://127.0.0.1:9", "api_key": "", "capacity": capacity, "version": "0.0.1"}
         assert cluster.api().post("workers/register", late).status == 201
-        page.wait_text("2 versions run", ".verdict")
+        page.wait_text("2 versions are running", ".verdict")
         page.wait_text("0.0.1 on late", ".verdict")
         lost = next(c for c in cluster.coordinators[1:] if c is not cluster.leader())
         lost.kill()
-        page.wait_text("one more may fail", "h1")
-        page.wait_text("away", f"[data-key=m{lost.id}]")
+        page.wait_text("can tolerate 1 coordinator failure", "h1")
+        page.wait_text("unreachable", f"[data-key=m{lost.id}]")
         page.wait_text(f"perun members remove {lost.id}", f"[data-key=m{lost.id}]")
 
 
@@ -141,7 +143,7 @@ WINDOW = 'stream W = SensorReading.from(mq, topic: "in/w").window(1000).aggregat
 NOWHERE = 'stream N = SensorReading.from(mq, topic: "in/n").to(mq, topic: "out/${place}")\n'
 
 
-def test_windows_that_died_and_outputs_that_nobody_has_are_lost(page):
+def test_state_resets_and_dropped_outputs_are_shown_as_losses(page):
     with Cluster(coordinators=1, workers=2) as cluster:
         cluster.add_mqtt_connector()
         pipelines = [{"name": name, "source": source} for name, source in {"w": WINDOW, "n": NOWHERE}.items()]
@@ -153,17 +155,17 @@ def test_windows_that_died_and_outputs_that_nobody_has_are_lost(page):
         source.close()
         Source(cluster.broker.port, ["in/w"]).publish(3).close()
         heir = next(w for w in cluster.workers if w.id != cluster.placements()["g/w"][0])
-        wait_until(lambda: any(p["has_state"] for p in cluster.api().get("pipeline-groups/g").json["placements"]), 30, "the window to be known")
-        for worker in cluster.workers:                                    # with one alone its standby would go on
+        wait_until(lambda: any(p["has_state"] for p in cluster.api().get("pipeline-groups/g").json["placements"]), 30, "the pipeline to report state")
+        for worker in cluster.workers:  # Kill both workers, or the standby would take over with the state intact.
             worker.kill()
         heir.start()
-        page.wait_text("1 pipeline began anew", ".verdict")
-        page.wait_text("3 events lost", "h1")                             # also when the one that counted them is gone
+        page.wait_text("State reset in 1 pipeline", ".verdict")
+        page.wait_text("3 events lost", "h1")  # The count must survive the loss of the worker that reported it.
         assert "No input lost" not in page.text(".verdict")
-        assert page.wait_text("g/w began anew", "main").count("the worker that had it is gone") == 1
+        assert page.wait_text("g/w lost its state", "main").count("the worker that had the state is unavailable") == 1
 
 
-@pytest.mark.parametrize("screen, sees", [("pipelines", "filters/p3"), ("p/filters/p0", "where(temperature > 50.0)"), ("deploy/filters/p0", "same as what runs"),
+@pytest.mark.parametrize("screen, sees", [("pipelines", "filters/p3"), ("p/filters/p0", "where(temperature > 50.0)"), ("deploy/filters/p0", "no changes"),
                                           ("connectors", "mq"), ("events", "Group filters was created")])
 def test_every_screen_shows_the_cluster(deployed, page, screen, sees):
     page.open(f"{deployed.coordinators[0].url}/ui/#/{screen}")
@@ -178,25 +180,25 @@ def deployed():
         yield running
 
 
-def test_connectors_are_known_before_the_history_is(deployed, page):
+def test_connectors_are_shown_before_the_history_has_loaded(deployed, page):
     page("Network.setBlockedURLs", urls=["*/events?last=*"])
     page.open(f"{deployed.coordinators[0].url}/ui/#/connectors")
     assert "mq" in page.wait_text("Brokers and services", "main")
 
 
-def test_a_first_program_can_be_deployed_as_it_stands(deployed, page):
+def test_sample_program_deploys_unchanged(deployed, page):
     page.open(f"{deployed.coordinators[0].url}/ui/#/deploy")
     page.wait_text("no problems", "#check")
-    page.wait_text("goes to w1", "#place")
+    page.wait_text("will run on w1", "#placement")
     page.run("document.querySelector('#deploy').click()")
-    page.wait_text("Runs after", "#go")
-    assert deployed.api().get("pipeline-groups/alerts").json["sources"]["hot"].startswith("# Keep what is hot")
+    page.wait_text("Deployed in", "#go")
+    assert deployed.api().get("pipeline-groups/alerts").json["sources"]["hot"].startswith("# Forward readings above 50 degrees")
 
 
-def test_a_name_that_cannot_be_is_refused_in_words_and_a_link_leads_to_its_connector(deployed, page):
+def test_invalid_name_is_explained_and_a_connector_link_selects_its_row(deployed, page):
     page.open(f"{deployed.coordinators[0].url}/ui/#/deploy")
     page.wait_text("no problems", "#check")
-    for name, selector, said in ("炉 <b>", "#go", "name must match [A-Za-z0-9]"), ("oven", "#place", "goes to w1"):
+    for name, selector, said in ("炉 <b>", "#go", "name must match [A-Za-z0-9]"), ("oven", "#placement", "will run on w1"):
         page.run(f"(e => {{ e.value = '{name}'; e.dispatchEvent(new Event('input', {{bubbles: true}})); }})(document.querySelector('#group'))")
         page.wait_text(said, selector)
     assert "must match" not in page.text("#go")
@@ -209,57 +211,57 @@ def change_source(page, old, new):
         s.dispatchEvent(new Event('input', {{bubbles: true}})); }})()""")
 
 
-def test_a_mistake_is_shown_in_its_line_and_mended_by_a_click(deployed, page):
+def test_compile_error_is_shown_and_fixed_by_a_click(deployed, page):
     page.open(f"{deployed.coordinators[0].url}/ui/#/deploy/filters/p0")
-    page.wait_text("same as what runs")
+    page.wait_text("no changes")
     change_source(page, ".where", ".wher")
-    page.wait_text("no operator wher", "#check")
+    page.wait_text("unknown operator wher", "#check")
     assert page.run("document.querySelector('#deploy').disabled")
     page.run("document.querySelector('#check button').click()")
-    page.wait_text("same as what runs")
+    page.wait_text("no changes")
     assert page.problems == []
 
 
-def test_events_are_tried_before_a_change_is_deployed(deployed, page):
+def test_live_events_can_be_tested_before_deploying_a_change(deployed, page):
     page.open(f"{deployed.coordinators[0].url}/ui/#/deploy/filters/p1")
-    page.wait_text("same as what runs")
+    page.wait_text("no changes")
     change_source(page, "50.0", "60.0")
-    page.wait_text("Pipeline p1: changes, and starts anew on w1. 3 other pipelines are not touched", "#change")
+    page.wait_text("Pipeline p1: changed and will restart on w1. 3 other pipelines are not affected", "#change")
     assert page.run("[...document.querySelectorAll('.diff mark')].map(m => m.textContent)") == ["50", "60"]
     source = Source(deployed.broker.port, [])
 
     def publish_until_taken():
         page.run("document.querySelector('#events').value || document.querySelector('#take').click()")
         source.client.publish("in/1", '{"event_type":"SensorReading","temperature":55.5,"note":"<script>alert(1)</script>"}', qos=1).wait_for_publish(10)
-        return "otherwise than now" in page.text("#try")
-    wait_until(publish_until_taken, 60, "live inputs to be tried")
+        return "a different outcome" in page.text("#test")
+    wait_until(publish_until_taken, 60, "live inputs to be tested")
     source.close()
-    page.wait_text("no: temperature > 60.0 is false (temperature = 55.5)", "#try")
-    page.wait_text("now: out: out/1", "#try")
+    page.wait_text("no: temperature > 60.0 is false (temperature = 55.5)", "#test")
+    page.wait_text("Deployed version: out: out/1", "#test")
     assert page.run("document.querySelectorAll('main script').length") == 0
     change_source(page, "60.0", "51.0")
-    page.wait_text("as now", "#try")
+    page.wait_text("outcomes unchanged", "#test")
     assert page.problems == []
 
 
-def test_live_inputs_are_tried_as_they_came(single, page):
-    """Blanks in a topic, and lines in a payload."""
+def test_captured_inputs_are_tested_unchanged(single, page):
+    """The input has spaces in its topic and line breaks in its payload."""
     single.add_mqtt_connector()
     program = 'stream S = R.from(mq, topic: "hall 2/+").where(t > 50).to(mq, topic: "out")'
     assert single.api().put("pipeline-groups/blanks", {"pipelines": [{"name": "p", "source": program}]}).taken()
     page.open(f"{single.coordinators[0].url}/ui/#/deploy/blanks/p")
-    page.wait_text("same as what runs")
+    page.wait_text("no changes")
     source = Source(single.broker.port, [])
 
     def publish_until_taken():
         page.run("document.querySelector('#events').value || document.querySelector('#take').click()")
         source.client.publish("hall 2/oven 1", '{\n "t": 7\n}\n', qos=1).wait_for_publish(10)
         return page.text(".tried")
-    assert "no: t > 50 is false (t = 7)" in wait_until(publish_until_taken, 60, "live inputs to be tried")
+    assert "no: t > 50 is false (t = 7)" in wait_until(publish_until_taken, 60, "live inputs to be tested")
     source.close()
 
 
-def test_inputs_are_shown_with_what_stops_them(single, page):
+def test_trace_shows_inputs_and_the_condition_that_filtered_them(single, page):
     deploy_filters(single, 1)
     page.open(f"{single.coordinators[0].url}/ui/#/p/filters/p0")
     page.wait_text("Waiting for the first input", "#trace")
@@ -268,20 +270,21 @@ def test_inputs_are_shown_with_what_stops_them(single, page):
         source.client.publish("in/0", payload, qos=1).wait_for_publish(10)
     source.close()
     page.wait_text("no: temperature > 50.0 is false (temperature = 20.5)", "#trace")
-    page.wait_text("rejected: no JSON", "#trace")
+    page.wait_text("rejected: invalid JSON", "#trace")
     page.wait_text("out: out/0", "#trace")
     page.wait_text("temperature was 20.5", "#reasons")
-    page.wait_text("1 end here", "#program")
+    page.wait_text("1 stopped here", "#program")
     page.wait_text("2 in, 1 out", "#program")
-    page.wait_text(".where(temperature > 50.0)", "#program .code > :nth-child(2)")          # one line, and a row for each of its operators
-    assert "1 end here" in page.text("#program .code > :nth-child(2)") and "2 in, 1 out" in page.text("#program .code > :nth-child(2)")
+    # The one-line program is displayed with one row per operator.
+    page.wait_text(".where(temperature > 50.0)", "#program .code > :nth-child(2)")
+    assert "1 stopped here" in page.text("#program .code > :nth-child(2)") and "2 in, 1 out" in page.text("#program .code > :nth-child(2)")
     assert page.run("document.querySelectorAll('#trace img').length") == 0 and page.run("document.querySelectorAll('#trace li').length") == 3
     for clicked, shown in (("[data-line]", 1), ("#line", 3), ("[data-fate=no]", 1)):
         assert page.run(f"document.querySelector('{clicked}').click(); document.querySelectorAll('#trace li').length") == shown, clicked
     assert page.problems == []
 
 
-def test_the_counters_of_operators_change_while_the_screen_asks_for_nothing(single, page):
+def test_operator_counters_update_without_polling(single, page):
     deploy_filters(single, 2)
     page.open(f"{single.coordinators[0].url}/ui/")
     page.wait_text("No input lost", "main")
@@ -294,7 +297,7 @@ def test_the_counters_of_operators_change_while_the_screen_asks_for_nothing(sing
             sent[n] += 1
             page.wait_text(f"{sent[n]} in, {sent[n]} out", "#program")
         return len(page.requests) == before
-    for n in 0, 1:                                                    # the stream goes along from screen to screen
+    for n in 0, 1:  # The event stream must follow the user from one pipeline's screen to the next.
         page.run(f"location.hash = '#/p/filters/p{n}'")
         page.wait_text(f"p{n}", "h1")
         page.wait_text("0 in, 0 out", "#program")
@@ -304,15 +307,16 @@ def test_the_counters_of_operators_change_while_the_screen_asks_for_nothing(sing
     assert page.problems == []
 
 
-def test_a_trace_goes_along_with_its_pipeline_and_stands_still_under_the_pointer(page):
+def test_trace_follows_a_failover_and_pauses_on_hover(page):
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy_filters(cluster, 1)
         page.open(f"{cluster.coordinators[0].url}/ui/#/p/filters/p0")
         page.wait_text("Waiting for the first input", "#trace")
         victim, heir = sorted(cluster.workers, key=lambda w: w.id != cluster.placements()["filters/p0"][0])
         victim.kill()
-        page.wait_text(f"{victim.id} was lost; runs on {heir.id}", "#trace")
-        page.wait_text(f"runs on {heir.id}", "#head")                  # until then it says more, and the list stands lower
+        page.wait_text(f"{victim.id} was lost. Resumed on {heir.id}", "#trace")
+        # Wait for the final layout. The header is taller until the pipeline is running.
+        page.wait_text(f"running on {heir.id}", "#head")
         box = page.run("document.querySelector('#trace').getBoundingClientRect().toJSON()")
         page("Input.dispatchMouseEvent", type="mouseMoved", x=box["x"] + box["width"] / 2, y=box["y"] + box["height"] / 2)
         wait_until(lambda: page.run("document.querySelector('#trace').matches(':hover')"), 30, "the pointer on the list")
@@ -324,10 +328,10 @@ def test_a_trace_goes_along_with_its_pipeline_and_stands_still_under_the_pointer
         assert page.run("document.querySelector('#trace').getBoundingClientRect().y") == box["y"]
         assert "Heartbeat" not in page.text("#trace")
         page("Input.dispatchMouseEvent", type="mouseMoved", x=1, y=1)
-        page.wait_text("not taken: its type is Heartbeat, no stream names it", "#trace")
+        page.wait_text("not taken: no stream reads event type Heartbeat", "#trace")
 
 
-def test_a_group_shows_its_versions_and_goes_back_after_saying_what_will_happen(deployed, page):
+def test_group_screen_shows_versions_and_previews_a_rollback(deployed, page):
     api, hot = deployed.api(), filter_program("in/g", "out/g")
     for source in hot, "# <img src=x onerror=alert(1)>\n" + hot.replace("50.0", "60.0"):
         pipelines = [{"name": "hot", "source": source}, {"name": "same", "source": hot.replace("/g", "/s")}]
@@ -337,29 +341,29 @@ def test_a_group_shows_its_versions_and_goes_back_after_saying_what_will_happen(
     page.wait_text("version 2", ".facts")
     page.run("document.querySelector('.crumb a:last-child').click()")
     page.wait_text("update by anonymous", "#versions")
-    page.wait_text("Pipeline hot: changes", "#difference")
+    page.wait_text("Pipeline hot: changed", "#difference")
     assert "- stream Hot" in page.text(".diff") and "+ # <img" in page.text(".diff") and page.run("document.querySelectorAll('main img').length") == 0
     page.run("document.querySelector('[data-version=\"1\"]').click()")
-    page.wait_text("Go back to version 1", "#difference")
+    page.wait_text("Roll back to version 1", "#difference")
     page.run("document.querySelector('#back').click()")
-    page.wait_text("Pipeline hot: changes, and starts anew on w1", "#confirm")
-    assert "1 other pipeline is not touched" in page.text("#confirm")
+    page.wait_text("Pipeline hot: changed and will restart on w1", "#confirm")
+    assert "1 other pipeline is not affected" in page.text("#confirm")
     page.run("document.querySelector('#sure').click()")
-    page.wait_text("Version 1 is back as version 3, running", "#head")
+    page.wait_text("Version 1 restored as version 3, running", "#head")
     page.wait_text("rollback by anonymous", "#versions")
     assert api.get("pipeline-groups/versions").json["sources"]["hot"] == hot
     page.run("location.hash = '#/events'")
-    page.wait_text("Group versions went back to an earlier version", "main")
+    page.wait_text("Group versions was rolled back to an earlier version", "main")
     assert page.problems == []
 
 
-def test_replicas_are_one_row_and_a_screen_follows_an_update(deployed, page):
+def test_replicas_share_one_row_and_the_screen_follows_an_update(deployed, page):
     def put(limit):
         program = filter_program("in/r", "out/r").replace("50.0", limit)
         assert deployed.api().put("pipeline-groups/shared?wait=9", {"pipelines": [{"name": "many", "source": program, "replicas": 3}]}).taken()
     put("51.0")
     page.open(f"{deployed.coordinators[0].url}/ui/#/pipelines/shared")
-    wait_until(lambda: page.text("#rows .why") == "3 replicas", 60, "one row for all")
+    wait_until(lambda: page.text("#rows .why") == "3 replicas", 60, "one row for all replicas")
     assert page.run("[...document.querySelectorAll('#rows a')].map(a => a.textContent)") == ["shared/many"]
     page.run("document.querySelector('#rows a').click()")
     page.wait_text("many#2 on w1", "#replicas")
@@ -369,20 +373,20 @@ def test_replicas_are_one_row_and_a_screen_follows_an_update(deployed, page):
     assert page.problems == []
 
 
-def test_a_program_with_a_password_is_edited_and_its_words_are_completed(deployed, page):
+def test_editor_preserves_passwords_and_offers_completions(deployed, page):
     program = f'connector own = mqtt(host: "127.0.0.1", port: {deployed.broker.port}, password: "s3cret")\nstream A = B.from(own, topic: "in/own")'
     assert deployed.api().put("pipeline-groups/own?wait=9", {"pipelines": [{"name": "p", "source": program}]}).taken()
     page.open(f"{deployed.coordinators[0].url}/ui/#/deploy/own/p")
-    page.wait_text("same as what runs")
+    page.wait_text("no changes")
     page.run("(s => { s.focus(); s.selectionStart = s.value.length; })(document.querySelector('#source'))")
     for typed, offered in (".w", "where window within watermark"), ("x > 1).to(", "own mq"):
         page("Input.insertText", text=typed)
         assert page.text("#offers").startswith(offered.replace(" ", "\n"))
         page("Input.dispatchKeyEvent", type="keyDown", key="Tab", windowsVirtualKeyCode=9)
     page("Input.insertText", text=', topic: "out/own")')
-    page.wait_text("Pipeline p: changes, and starts anew on w1", "#change")
+    page.wait_text("Pipeline p: changed and will restart on w1", "#change")
     page.run("document.querySelector('#deploy').click()")
-    page.wait_text("Runs after", "#go")
+    page.wait_text("Deployed in", "#go")
     edited = {"name": "own", "pipelines": [{"name": "p", "source": program + '.where(x > 1).to(own, topic: "out/own")'}]}
     assert deployed.api().post("explain", edited).json["changes"] is False
     built = re.findall(r'^X\(\w+, "(\w+)", \w+, true,', (ROOT / "common/vpl/operator_names.def").read_text(), re.M)
@@ -390,9 +394,10 @@ def test_a_program_with_a_password_is_edited_and_its_words_are_completed(deploye
     assert page.problems == []
 
 
-# Requests go out, and their answers wait until they are let in: as they came, or as a failure. What the page plans for later then is counted.
+# JavaScript that simulates late responses. hold() delays the responses for matching URLs, and can turn them into
+# errors. release() releases the responses and returns the requests, timers and redraws that they caused.
 HOLD = """window.hold = (part, fails) => {
-  const real = fetch, later = setTimeout, held = window.held = [], turn = () => new Promise(done => later(done));
+  const real = fetch, later = setTimeout, held = window.held = [], nextTask = () => new Promise(done => later(done));
   window.fetch = async (url, options) => {
     const response = await real(url, options);
     if (!url.includes(part)) return response;
@@ -400,46 +405,46 @@ HOLD = """window.hold = (part, fails) => {
     await new Promise(go => held.push(go));
     return fails ? { ok: false, status: 500, json: async () => ({ error: 'late' }) } : { ok: response.ok, status: response.status, json: async () => body };
   };
-  window.letIn = async () => {
+  window.release = async () => {
     const main = document.querySelector('main'), before = main.innerHTML, effects = [];
     window.fetch = url => effects.push(url) && new Promise(() => {});
     window.setTimeout = work => effects.push(`${work}`);
     for (const go of held) go();
-    for (let i = 0; i < 1000; i++) await null;                     // all that follows from them, and nothing else: no other task runs meanwhile
+    for (let i = 0; i < 1000; i++) await null;  // Run only microtasks, so that unrelated tasks cannot add effects.
     if (main.innerHTML !== before) effects.push('drawn');
     Object.assign(window, { fetch: real, setTimeout: later });
-    await turn();
+    await nextTask();
     return effects;
   };
 }"""
 
 
 @pytest.mark.parametrize("part, shown", [("/topology", "pipelines"), ("/connectors", "connectors")])
-def test_a_list_that_was_overtaken_does_not_replace_the_newer_one(single, page, part, shown):
+def test_stale_response_does_not_replace_a_newer_list(single, page, part, shown):
     def add(name):
         single.add_mqtt_connector(name)
         spec = {"name": name, "pipelines": [{"name": "p", "source": filter_program(f"in/{name}", f"out/{name}")}]}
         assert single.api().post("pipeline-groups?wait=9", spec).status == 201
     add("mq")
     page.open(f"{single.coordinators[0].url}/ui")
-    page.wait_text("The pipeline runs", "h1")
-    page.run("import('./store.js').then(store => { window.known = store.state; window.atOnce = fetch; })")
-    wait_until(lambda: page.run("Boolean(known.health)"), 60, "the event stream, which is opened behind the first lists")
+    page.wait_text("1 pipeline running", "h1")
+    page.run("import('./store.js').then(store => { window.known = store.state; window.realFetch = fetch; })")
+    wait_until(lambda: page.run("Boolean(known.health)"), 60, "the event stream to open")
     page.run(f"{HOLD}; hold('{part}')")
     add("second")
-    wait_until(lambda: page.run("held.length"), 60, "a list without the third")
-    page.run("window.fetch = atOnce; null")
+    wait_until(lambda: page.run("held.length"), 60, "the response with two entries")
+    page.run("window.fetch = realFetch; null")
     add("third")
-    wait_until(lambda: page.run(f"known.{shown}.length") == 3, 60, "the list with it")
-    assert page.run(f"letIn().then(() => known.{shown}.length)") == 3
+    wait_until(lambda: page.run(f"known.{shown}.length") == 3, 60, "the list with three entries")
+    assert page.run(f"release().then(() => known.{shown}.length)") == 3
 
 
-# The screen, the request whose answer is late, and what is clicked to make it.
+# Each case lists the screen, the request whose response is delayed, and the button that sends the request.
 LATE = [("deploy/filters/p0", "/history", None), ("deploy/filters/p0", "/validate", None), ("deploy/filters/p0", "/explain", None),
         ("p/filters/p0", "/operators", None), ("g/filters", "/history", None), ("pipelines/worker:w1", "drain", "[data-act]")]
 
 
-def test_an_answer_that_comes_when_its_screen_was_left_does_nothing(page):
+def test_response_is_ignored_after_leaving_its_screen(page):
     with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=["--ping-misses", "1000", "--heartbeat-timeout", "600"]) as cluster, \
             contextlib.closing(ScriptedWorker(cluster.coordinators[0], "w1")) as worker:
         worker.join()
@@ -452,13 +457,13 @@ def test_an_answer_that_comes_when_its_screen_was_left_does_nothing(page):
             page.run(f"hold('{part}', {fails}); location.hash = '#/{screen}'")
             if button:
                 wait_until(lambda b=button: page.run(f"(b => (b?.click(), Boolean(b)))(document.querySelector('{b}'))"), 60, button)
-            wait_until(lambda: page.run("held.length"), 60, f"the answer to {part}")
+            wait_until(lambda: page.run("held.length"), 60, f"the response to {part}")
             page.run("location.hash = '#/connectors'")
             page.wait_text("mq", "main.screen-connectors")
-            assert (page.run("letIn()"), page.problems) == ([], []), (screen, part, fails)
+            assert (page.run("release()"), page.problems) == ([], []), (screen, part, fails)
 
 
-def test_text_of_events_and_names_is_never_markup(deployed, page):
+def test_event_data_and_names_are_html_escaped(deployed, page):
     api = deployed.api()
     assert api.post("connectors", {"name": "odd", "connector_type": "mqtt", "params": {"host": "<img src=x onerror=alert(1)>"}, "description": "<b>bold</b>"}).status == 201
     page.open(f"{deployed.coordinators[0].url}/ui/#/connectors")
@@ -476,8 +481,8 @@ def test_text_of_events_and_names_is_never_markup(deployed, page):
     assert page.problems == []
 
 
-@pytest.mark.parametrize("file", ["deploy.js", "vpl.js"])          # the screen, and what it imports
-def test_a_screen_that_cannot_be_loaded_says_so_and_comes_once_it_can(deployed, page, file):
+@pytest.mark.parametrize("file", ["deploy.js", "vpl.js"])  # The screen's module, and a module that it imports.
+def test_screen_that_fails_to_load_shows_an_error_and_retries(deployed, page, file):
     page.open(f"{deployed.coordinators[0].url}/ui/")
     page.wait_text("No input lost", "main")
     page("Network.setBlockedURLs", urls=[f"*/{file}"])
@@ -487,20 +492,20 @@ def test_a_screen_that_cannot_be_loaded_says_so_and_comes_once_it_can(deployed, 
     page.wait_text("New pipeline", "main h1")
 
 
-def test_a_page_that_is_not_served_is_not_given_up_for_a_screen(deployed, page):
+def test_page_does_not_reload_while_the_server_is_unavailable(deployed, page):
     url = f"{deployed.coordinators[0].url}/ui/"
     page.open(url)
     page.wait_text("No input lost", "main")
     page("Network.setBlockedURLs", urls=[url + "*"])
     page.run("window.isFirst = true; location.hash = '#/deploy'")
-    wait_until(lambda: page.run("1") and page.requests.count(url) >= 3, 120, "it to be asked for twice more")
+    wait_until(lambda: page.run("1") and page.requests.count(url) >= 3, 120, "two more requests for the page")
     assert page.run("window.isFirst") is True
     page.run("location.hash = '#/'")
     page.wait_text("No input lost", "main")
 
 
 @pytest.mark.parametrize("screen", ["p", "g", "deploy", "pipelines"])
-def test_a_name_in_the_address_is_never_markup(deployed, page, screen):
+def test_names_in_the_url_are_html_escaped(deployed, page, screen):
     page.open(f"{deployed.coordinators[0].url}/ui/#/{screen}/%3Cimg%20src=x%20onerror=alert(1)%3E/x")
     if screen == "pipelines":
         page.wait_text("No pipeline matches.", "main")
@@ -510,26 +515,26 @@ def test_a_name_in_the_address_is_never_markup(deployed, page, screen):
     assert page.run("document.querySelectorAll('main img').length") == 0
 
 
-def test_a_key_is_asked_for_and_stays_in_the_tab(page):
+def test_api_key_is_requested_and_stored_only_in_the_tab(page):
     with Cluster(coordinators=1, workers=0, broker=False, key="secret") as guarded:
         page.open(f"{guarded.coordinators[0].url}/ui/")
-        page.wait_text("This cluster asks for a key")
+        page.wait_text("This cluster requires an API key")
         page.run("(() => { document.querySelector('form input').value = 'secret'; document.querySelector('form button').click(); })()")
         page.wait_text("No workers yet")
         assert page.run("[document.cookie, localStorage.length, location.search]") == ["", 0, ""]
 
 
-def test_a_wrong_key_in_another_script_is_a_wrong_key_and_no_outage(page):
+def test_non_ascii_key_is_reported_as_invalid_and_not_as_an_outage(page):
     with Cluster(coordinators=1, workers=0, broker=False, key="secret") as guarded:
         page.open(f"{guarded.coordinators[0].url}/ui/")
-        page.wait_text("This cluster asks for a key")
-        page.wait_text("key refused", "#link")                        # it comes with the next frame
+        page.wait_text("This cluster requires an API key")
+        page.wait_text("key rejected", "#link")  # The status is rendered in the next animation frame.
         page.run("(() => { document.querySelector('form input').value = '鍵'; document.querySelector('form button').click(); })()")
-        wait_until(lambda: "This key is not known here" in page.text("main") or page.text("#notice"), 120, "an answer")
-        assert (page.text("#link").strip(), page.text("#notice")) == ("key refused", "")
+        wait_until(lambda: "Invalid API key" in page.text("main") or page.text("#notice"), 120, "a response")
+        assert (page.text("#link").strip(), page.text("#notice")) == ("key rejected", "")
 
 
-def test_a_key_that_is_taken_away_is_said_and_a_viewer_sees_fates_but_no_payloads(page, tmp_path):
+def test_viewer_sees_outcomes_without_payloads_and_a_revoked_key_is_reported(page, tmp_path):
     keys = [{"key": "boss", "role": "admin", "name": "ann"}, {"key": "look", "role": "viewer", "name": "wall"}]
     path = tmp_path / "keys.json"
     path.write_text(json.dumps({"keys": keys}))
@@ -537,34 +542,34 @@ def test_a_key_that_is_taken_away_is_said_and_a_viewer_sees_fates_but_no_payload
         deploy_filters(guarded, 1)
         page.open(f"{guarded.coordinators[0].url}/ui/#/p/filters/p0")
         for key in "wrong", "look":
-            page.wait_text("This cluster asks for a key")
+            page.wait_text("This cluster requires an API key")
             page.run(f"(() => {{ document.querySelector('form input').value = '{key}'; document.querySelector('form button').click(); }})()")
-            page.wait_text({"wrong": "This key is not known here", "look": "Waiting for the first input"}[key], "main")
+            page.wait_text({"wrong": "Invalid API key", "look": "Waiting for the first input"}[key], "main")
         Source(guarded.broker.port, ["in/0"]).publish(1).close()
         page.wait_text("in/0", "#trace")
         assert "SensorReading" not in page.text("#trace")
         page.run("location.hash = '#/deploy/filters/p0'")
-        page.wait_text("stays on w1", "#place")
+        page.wait_text("stays on w1", "#placement")
         page.run("document.querySelector('#take').click()")
-        page.wait_text("This takes the key of an operator", "#try")
+        page.wait_text("Live events contain payloads and require an operator key", "#test")
         page.run("""(e => { e.value = 'in/0 {"event_type":"SensorReading","temperature":1}'; e.dispatchEvent(new Event('input', {bubbles: true})); })
             (document.querySelector('#events'))""")
-        page.wait_text("no: temperature > 50.0 is false (temperature = 1)", "#try")
+        page.wait_text("no: temperature > 50.0 is false (temperature = 1)", "#test")
         path.write_text(json.dumps({"keys": keys[:1]}))
         guarded.coordinators[0].process.signal(signal.SIGHUP)
-        page.wait_text("The key of this tab is refused", "#notice")
+        page.wait_text("Your API key was rejected", "#notice")
         page.run("document.querySelector('#notice a').click()")
-        page.wait_text("This key is not known here")
+        page.wait_text("Invalid API key")
 
 
-def test_an_address_that_somebody_typed_is_no_trouble(deployed, page):
+def test_malformed_url_is_handled(deployed, page):
     page.open(f"{deployed.coordinators[0].url}/ui/#/p/100%/x")
     page.wait_text("100%/x", "h1")
     page.run("document.querySelector('.jump').click()")
     assert page.run("[location.hash, document.activeElement.id]") == ["#/p/100%/x", "main"]
 
 
-# ---- a plant: what a screen reader has of it, and the pictures of the documents ----
+# A sample factory, used for accessibility checks and for the screenshots in the documentation
 def rule(about, event, topic, condition, alarm):
     return f'# {about}\nstream Alarm = {event}.from(plant, topic: "{topic}")\n    .where({condition})\n    .to(plant, topic: "{alarm}")\n'
 
@@ -579,7 +584,7 @@ PLANT = {"ovens": {"hot": rule("Ovens above 80 degrees, with the door shut.", "O
 
 
 def machines(client, is_over):
-    """What the machines of the plant say, until it is over."""
+    """Publishes simulated machine readings until the stop event is set."""
     dice = random.Random(7)
     while not is_over.wait(0.04):
         n = dice.randrange(1, 9)
@@ -593,7 +598,7 @@ def machines(client, is_over):
 
 @pytest.fixture
 def plant():
-    """In trouble: a worker was lost, and a broker cannot be reached."""
+    """A cluster that runs the sample factory's rules under load. One of its brokers is unreachable."""
     cluster = Cluster(coordinators=3, workers=4)
     for worker, name in zip(cluster.workers, ("hall-a-1", "hall-a-2", "hall-b-1", "hall-b-2")):
         worker.id = name
@@ -615,7 +620,8 @@ def plant():
 
 
 def spoken(page, screen):
-    """(role, name, level of a heading or state of a switch) of all that a screen reader comes by, in its order. No control is without a name."""
+    """Returns (role, name, heading level or pressed state) for each node of the accessibility tree, in reading order.
+    Asserts that every control has a name."""
     nodes = {node["nodeId"]: node for node in page("Accessibility.getFullAXTree")["nodes"]}
 
     def walk(node):
@@ -629,22 +635,23 @@ def spoken(page, screen):
 
 CONTROLS = {"button", "combobox", "DisclosureTriangle", "image", "link", "option", "searchbox", "textbox"}
 PICTURES = os.environ.get("PERUN_PICTURES")
-# The address of each screen, what it says when it is whole, and its picture in the documents with its size.
-SCREENS = [("", "ran elsewhere after", ("overview", 1400, 760)), ("pipelines", "runs\n6", None), ("p/ovens/hot", "celsius was", ("inputs", 1200, 640)),
-           ("p/audit/doors", "Connector gatehouse", None), ("g/ovens", "Pipeline hot: new", None), ("deploy/ovens/hot", "otherwise than now", ("change", 1200, 640)),
-           ("deploy", "no problems", None), ("connectors", "connection refused", None), ("events", "was lost", None), ("cluster", "It comes back by itself", None)]
+# Each entry has a screen's route, text that appears once the screen has loaded, and an optional screenshot name and
+# size.
+SCREENS = [("", "failed over in", ("overview", 1400, 760)), ("pipelines", "running\n6", None), ("p/ovens/hot", "celsius was", ("inputs", 1200, 640)),
+           ("p/audit/doors", "Connector gatehouse", None), ("g/ovens", "Pipeline hot: added", None), ("deploy/ovens/hot", "a different outcome", ("change", 1200, 640)),
+           ("deploy", "no problems", None), ("connectors", "connection refused", None), ("events", "was lost", None), ("cluster", "rejoins automatically", None)]
 
 
-def test_a_screen_reader_finds_its_way_through_a_plant_in_trouble(plant, page):
+def test_every_screen_is_accessible_during_an_incident(plant, page):
     page.open(f"{plant.coordinators[0].url}/ui/")
-    page.wait_text("6 of 7 pipelines run", "h1")
+    page.wait_text("6 of 7 pipelines running", "h1")
     plant.worker(plant.placements()["ovens/hot"][0]).kill()
     for screen, sight, picture in SCREENS:
         page.run(f"location.hash = '#/{screen}'")
         if screen == "deploy/ovens/hot":
-            page.wait_text("same as what runs")
+            page.wait_text("no changes")
             change_source(page, "80 and", "70 and")
-            wait_until(lambda s=sight: s in page.text("#try") or page.run("document.querySelector('#take').click()"), 120, "live inputs to be tried", every=0.5)
+            wait_until(lambda s=sight: s in page.text("#test") or page.run("document.querySelector('#take').click()"), 120, "live inputs to be tested", every=0.5)
         page.wait_text(sight, "main")
         assert page.faint_texts() == [], screen
         assert page.run("[...document.querySelectorAll('[id]')].filter(e => document.getElementById(e.id) !== e).map(e => e.id)") == [], screen
@@ -657,19 +664,20 @@ def test_a_screen_reader_finds_its_way_through_a_plant_in_trouble(plant, page):
         if screen == "p/audit/doors":
             page.wait_text("Group audit was created", "#past")
         if screen == "p/ovens/hot":
-            page.wait_text(" out", "#program .code > :nth-child(3) span.count")            # the line of its condition
+            # The third line contains the condition.
+            page.wait_text(" out", "#program .code > :nth-child(3) span.count")
         if screen == "pipelines":
-            wanted = {("button", "all 7", "true"), ("button", "runs 6", "false"), ("columnheader", "Worker", None)}
-            wait_until(lambda w=wanted: w <= set(spoken(page, "pipelines")), 60, "the list after the loss: it comes later than the history")
+            wanted = {("button", "all 7", "true"), ("button", "running 6", "false"), ("columnheader", "Worker", None)}
+            wait_until(lambda w=wanted: w <= set(spoken(page, "pipelines")), 60, "the pipeline list to reflect the failover")
         page("Emulation.setDeviceMetricsOverride", width=360, height=700, deviceScaleFactor=1, mobile=False)
         wait_until(lambda: page.run("[innerWidth, document.documentElement.scrollWidth]") == [360, 360], 30, f"{screen!r} to fit on a phone")
         page("Emulation.clearDeviceMetricsOverride")
         if PICTURES and picture:
             page("Emulation.setDeviceMetricsOverride", width=picture[1], height=picture[2], deviceScaleFactor=1, mobile=False)
-            page.run("new Promise(done => setTimeout(done, 9000))")               # until there are curves and inputs to see
+            page.run("new Promise(done => setTimeout(done, 9000))")  # Let the charts and the input list fill up.
             page.screenshot(ROOT / f"docs/pictures/{picture[0]}.png")
     page.run("document.querySelector('#find').click()")
-    page.wait_text("choose", "#palette")
+    page.wait_text("select", "#palette")
     assert "combobox" in {role for role, _, _ in spoken(page, "find")}
     assert [p for p in page.problems if p.get("entry", {}).get("source") != "network"] == []
 
@@ -680,7 +688,7 @@ def fetch(url, **headers):
         return answer.status, answer.headers, answer.read()
 
 
-def test_files_are_served_packed_and_asked_for_again_only_when_they_change(deployed):
+def test_static_files_support_gzip_and_etags(deployed):
     url = deployed.coordinators[0].url + "/ui/main.js"
     status, headers, plain = fetch(url)
     assert (status, headers["content-type"], headers["cache-control"]) == (200, "text/javascript; charset=utf-8", "no-cache")

@@ -1,4 +1,4 @@
-"""perun diff and apply --dry-run: what apply would change, before it does; and the files that they take."""
+"""Tests `perun diff`, `apply --dry-run`, `explain` and `rollback`, and the parsing of spec files."""
 import json
 
 import pytest
@@ -12,23 +12,24 @@ from tests.process.conftest import filter_program
 
 
 def change(spec, **changed):
-    """Rewrites the file of specs: `group` and `connector` are functions that change them."""
+    """Edits a spec file. The optional callbacks `group` and `connector` modify its first group and first connector."""
     whole = json.loads(spec.read_text())
     changed.get("group", lambda g: None)(whole["groups"][0])
     changed.get("connector", lambda c: None)(whole["connectors"][0])
     spec.write_text(json.dumps(whole))
 
 
-def test_what_apply_would_change_is_said_and_nothing_changes(single, tmp_path):
+def test_diff_shows_changes_without_applying_them(single, tmp_path):
     spec = write_specs(tmp_path, single)
     done = perun(single, "diff", "-f", spec)
     assert (done.returncode, done.stdout) == (6, "connector mq: new\ngroup plant: new\n  pipeline hot: new\n"), done
-    assert "group plant can be checked when the new connectors are there" in done.stderr
+    assert "group plant cannot be checked until the new connectors exist" in done.stderr
     assert perun(single, "get", "groups", "-o", "json").stdout.count("plant") == 0
     whole = spec.read_text()
     change(spec, group=lambda g: g.update(pipelines=[{"name": "broken", "source": 'stream A = B.from(mq, topic: "in").wher(t > 1)'}]))
     done = perun(single, "apply", "--dry-run", "-f", spec)
-    assert done.returncode == 1 and "did you mean `where`" in done.stderr, done          # though its connector is not there yet
+    # The program is checked even though its connector does not exist yet.
+    assert done.returncode == 1 and "did you mean `where`" in done.stderr, done
     spec.write_text(whole)
 
     assert perun(single, "apply", "-f", spec).returncode == 0
@@ -40,11 +41,11 @@ def test_what_apply_would_change_is_said_and_nothing_changes(single, tmp_path):
     change(spec, group=lambda g: g["pipelines"].append({"name": "more", "source": program, "replicas": 2}))
     change(spec, group=lambda g: g["pipelines"][0].update(worker_selector={"zone": "a"}), connector=lambda c: c["params"].update(keepalive="30"))
     old, new = (text.rstrip("\n") for text in (program, program.replace("50.0", "60.0")))
-    wanted = f"""connector mq: changes
+    wanted = f"""connector mq: changed
   keepalive: none -> 30
-  pipeline plant/hot: starts anew with it, and keeps what it remembers
-group plant: changes
-  pipeline hot: changes, and waits for a worker that fits
+  pipeline plant/hot: will restart with the new settings and keep its state
+group plant: changed
+  pipeline hot: changed, will wait for an eligible worker
     - {old}
     + # Which ovens?
     + {new}
@@ -64,7 +65,7 @@ group plant: changes
     assert done.returncode == 1 and "did you mean `from`" in done.stderr, done
 
 
-def test_a_connector_is_checked_and_its_users_are_named_also_those_of_other_files(single, tmp_path):
+def test_diff_validates_a_connector_and_lists_all_affected_pipelines(single, tmp_path):
     spec = write_specs(tmp_path, single)
     change(spec, connector=lambda c: c["params"].update(pasword="x"))
     done = perun(single, "diff", "-f", spec)
@@ -77,10 +78,10 @@ def test_a_connector_is_checked_and_its_users_are_named_also_those_of_other_file
     before = single.placements()
 
     change(spec, connector=lambda c: c["params"].update(password="an0ther"))
-    users = "".join(f"  pipeline {name}: starts anew with it, and keeps what it remembers\n" for name in ("other/p#0", "other/p#1", "plant/hot"))
-    for _ in range(2):                   # the first one has changed nothing
+    users = "".join(f"  pipeline {name}: will restart with the new settings and keep its state\n" for name in ("other/p#0", "other/p#1", "plant/hot"))
+    for _ in range(2):  # The second run shows that the first run changed nothing.
         done = perun(single, "diff", "-f", spec)
-        assert (done.returncode, done.stdout) == (6, f"connector mq: changes\n  a password, or an earlier change that was taken back\n{users}"
+        assert (done.returncode, done.stdout) == (6, f"connector mq: changed\n  a password changed, or a change that was rolled back will be retried\n{users}"
                                                      "group plant: up to date\n"), done
     assert single.placements() == before
     change(spec, connector=lambda c: c["params"].update(keepalive="soon"))
@@ -88,7 +89,7 @@ def test_a_connector_is_checked_and_its_users_are_named_also_those_of_other_file
     assert done.returncode == 1 and "keepalive" in done.stderr, done
 
 
-def test_passwords_are_never_shown_and_what_begins_anew_is_named(single, tmp_path):
+def test_diff_hides_passwords_and_reports_state_resets(single, tmp_path):
     program = ('connector own = mqtt(host: "127.0.0.1", port: %d, password: "s3cret")\n' % single.broker.port
                + 'stream Sums = Reading.from(own, topic: "in/0").window(5).aggregate(sum: sum(n)).to(own, topic: "out/0")\n')
     spec = {"name": "g", "pipelines": [{"name": "p", "source": program}]}
@@ -99,20 +100,20 @@ def test_passwords_are_never_shown_and_what_begins_anew_is_named(single, tmp_pat
     assert (done.returncode, done.stdout) == (0, "group g: up to date\n"), done
     path.write_text(json.dumps(spec).replace("s3cret", "0ther"))
     done = perun(single, "diff", "-f", path)
-    assert (done.returncode, done.stdout) == (6, "group g: changes\n  pipeline p: changes, and starts anew on w1\n    a password\n"), done
+    assert (done.returncode, done.stdout) == (6, "group g: changed\n  pipeline p: changed, will restart on w1\n    a password changed\n"), done
     spec["pipelines"][0]["source"] = program.replace("window(5)", "window(6)").replace('"127.0.0.1"', '"localhost"')
     path.write_text(json.dumps(spec))
     single.api().post("pipeline-groups/g/inject", {"event_type": "Reading", "fields": {"n": 1}})
-    wait_until(lambda: single.api().get("pipeline-groups/g").json["placements"][0]["has_state"], 30, "the window to be known")
+    wait_until(lambda: single.api().get("pipeline-groups/g").json["placements"][0]["has_state"], 30, "the pipeline to report state")
     done = perun(single, "diff", "-f", path)
-    assert done.returncode == 6 and "s3cret" not in done.stdout and 'host: "localhost"' in done.stdout and "`Sums` begins anew: it remembers nothing of before" in done.stderr, done
-    assert "keep what they remember" not in done.stdout and "something that it remembers is lost" in done.stdout
+    assert done.returncode == 6 and "s3cret" not in done.stdout and 'host: "localhost"' in done.stdout and "the state of `Sums` is reset by this update" in done.stderr, done
+    assert "state will be kept" not in done.stdout and "some of its state will be reset" in done.stdout
     path.write_text(json.dumps(spec).replace("Sums", "Renamed"))
-    assert "something that it remembers is lost" in perun(single, "diff", "-f", path).stdout
+    assert "some of its state will be reset" in perun(single, "diff", "-f", path).stdout
 
 
-def test_where_an_update_runs_and_what_it_keeps_is_as_it_was_said(tmp_path):
-    """Though the other worker has less to do."""
+def test_update_matches_the_placement_and_state_that_diff_predicted(tmp_path):
+    """A pipeline whose affinity is removed stays on its worker, even though the other worker has less load."""
     sums = 'stream Sums = Reading.from(mq, topic: "in/0").window(2).aggregate(sum: sum(n))\n'
     pipelines = [{"name": "sums", "source": sums, "worker_affinity": "w1"}, *({"name": name, "source": filter_program("a", "b"), "worker_affinity": "w1"} for name in "ab")]
     path = tmp_path / "g.json"
@@ -126,32 +127,32 @@ def test_where_an_update_runs_and_what_it_keeps_is_as_it_was_said(tmp_path):
         cluster.add_mqtt_connector()
         assert run("apply").returncode == 0
         inject(3)
-        wait_until(lambda: cluster.api().get("pipeline-groups/g").json["placements"][0]["has_state"], 30, "the window to be known")
+        wait_until(lambda: cluster.api().get("pipeline-groups/g").json["placements"][0]["has_state"], 30, "the pipeline to report state")
         pipelines[0]["worker_affinity"], pipelines[1]["worker_affinity"] = "w2", None
         assert [line for line in run("diff").stdout.splitlines() if line.startswith("  pipeline")] == [
-            "  pipeline sums: changes, and moves from w1 to w2; its streams keep what they remember", "  pipeline a: changes, and starts anew on w1"]
+            "  pipeline sums: changed, will migrate from w1 to w2; its state will be kept", "  pipeline a: changed, will restart on w1"]
         assert run("apply").returncode == 0
         assert {name: place[0] for name, place in cluster.placements().items()} == {"g/sums": "w2", "g/a": "w1", "g/b": "w1"}
         assert [event["fields"]["sum"] for event in inject(4)["worker_response"]["output_events"]] == [7]
 
 
-def test_versions_and_the_one_before(single, tmp_path):
+def test_history_and_rollback(single, tmp_path):
     spec = write_specs(tmp_path, single)
     assert perun(single, "apply", "-f", spec).returncode == 0
     done = perun(single, "rollback", "plant")
-    assert done.returncode == 1 and "has no version before the present one" in done.stderr, done
+    assert done.returncode == 1 and "has no previous version" in done.stderr, done
     (tmp_path / "hot.vpl").write_text(filter_program("in/0", "out/0").replace("50.0", "60.0"))
     assert perun(single, "apply", "-f", spec).returncode == 0
     done = perun(single, "rollback", "plant")
-    assert (done.returncode, done.stdout) == (0, "group plant: version 1 is back as version 3, running\n"), done
+    assert (done.returncode, done.stdout) == (0, "group plant: restored version 1 as version 3, running\n"), done
     rows = [line.split()[:4] for line in perun(single, "history", "plant").stdout.splitlines()]
-    assert rows == [["VERSION", "BY", "STATE", "ACTOR"], ["3", "rollback", "active", "anonymous"], ["2", "update", "superseded", "anonymous"],
+    assert rows == [["VERSION", "ACTION", "STATE", "ACTOR"], ["3", "rollback", "active", "anonymous"], ["2", "update", "superseded", "anonymous"],
                     ["1", "create", "superseded", "anonymous"]]
-    assert perun(single, "rollback", "--to", "2", "plant").stdout == "group plant: version 2 is back as version 4, running\n"
+    assert perun(single, "rollback", "--to", "2", "plant").stdout == "group plant: restored version 2 as version 4, running\n"
     assert "60.0" in single.api().get("pipeline-groups/plant").json["sources"]["hot"]
 
 
-YAML = """# what runs in hall 7
+YAML = """# Pipelines for hall 7
 connectors:
   - {name: plant, connector_type: mqtt, params: {host: 127.0.0.1, port: PORT}}
 groups:
@@ -172,7 +173,7 @@ pipelines:
 """
 
 
-def test_a_folder_of_yaml_and_json_is_applied(single, tmp_path):
+def test_directory_of_yaml_and_json_files_is_applied(single, tmp_path):
     (tmp_path / "a.yaml").write_text(YAML.replace("PORT", str(single.broker.port)) + SECOND)
     (tmp_path / "more").mkdir()
     (tmp_path / "more/b.json").write_text(json.dumps({"name": "c", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0").replace("mq", "plant")}]}))
@@ -183,20 +184,20 @@ def test_a_folder_of_yaml_and_json_is_applied(single, tmp_path):
     assert single.api().get("pipeline-groups/ovens").json["sources"]["hot"].endswith('.to(plant, topic: "alerts/hot")\n')
     done = perun(single, "diff", "-f", tmp_path)
     assert (done.returncode, done.stdout.count("up to date")) == (0, 4), done
-    assert "there is no .json, .yaml or .yml file in it" in perun(single, "apply", "-f", "/proc/self/fd").stderr
-    assert "rule.vpl is a program; -f takes the group around it" in perun(single, "apply", "-f", "rule.vpl").stderr
+    assert "the directory contains no .json, .yaml or .yml files" in perun(single, "apply", "-f", "/proc/self/fd").stderr
+    assert "rule.vpl is a program, but -f expects a group spec" in perun(single, "apply", "-f", "rule.vpl").stderr
 
 
-@pytest.mark.parametrize("text, said", [("a: [1, 2", "2:1: did not find expected ',' or ']'"), ("a: &x 1\nb: *x", "2:4: anchors and aliases (& and *) are not taken"),
-                                        ("? [a]\n: 1", "1:3: a key must be a text"), ("- 1", "neither a group"), ('{"name": ', "1:10: ")])
-def test_a_file_that_cannot_be_read_names_the_place(single, tmp_path, text, said):
+@pytest.mark.parametrize("text, said", [("a: [1, 2", "2:1: did not find expected ',' or ']'"), ("a: &x 1\nb: *x", "2:4: anchors and aliases (& and *) are not supported"),
+                                        ("? [a]\n: 1", "1:3: a key must be a string"), ("- 1", "expected a group"), ('{"name": ', "1:10: ")])
+def test_parse_errors_include_the_location(single, tmp_path, text, said):
     (tmp_path / "x.yml").write_text(text)
     done = perun(single, "diff", "-f", tmp_path / "x.yml")
     assert done.returncode == 1 and f"{tmp_path}/x.yml" in done.stderr and said in done.stderr, done
 
 
-def test_only_what_apply_changes_is_a_difference(single, tmp_path):
-    """The same said in other words is none; what makes a new version is."""
+def test_diff_reports_only_effective_changes(single, tmp_path):
+    """An equivalent spec is not a difference. Any change that would create a new version is a difference."""
     source, path = filter_program("in/0", "out/0"), tmp_path / "x.json"
     connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": single.broker.port, "clean": False, "password": "s3cret"}, "description": ""}
     group = {"name": "g", "pipelines": [{"name": "p", "source": source, "replicas": 0, "worker_selector": None}, {"name": "q", "source": source}], "routes": None,
@@ -205,7 +206,7 @@ def test_only_what_apply_changes_is_a_difference(single, tmp_path):
     assert perun(single, "apply", "-f", path).returncode == 0
     done = perun(single, "diff", "-f", path)
     assert (done.returncode, done.stdout) == (0, "connector mq: up to date (passwords are not compared)\ngroup g: up to date\n"), done
-    for change, said in ((lambda: group["pipelines"].reverse(), "another order"), (lambda: group["pipelines"][0].update(source=source.rstrip()), "the end of its last line"),
+    for change, said in ((lambda: group["pipelines"].reverse(), "the order of the pipelines changed"), (lambda: group["pipelines"][0].update(source=source.rstrip()), "the final newline changed"),
                          (lambda: connector.update(params={"url": "mqtt://u:S3CRET@localhost"}), "mqtt://")):
         change()
         path.write_text(json.dumps({"connectors": [connector], "groups": [group]}))
@@ -213,21 +214,21 @@ def test_only_what_apply_changes_is_a_difference(single, tmp_path):
         assert done.returncode == 6 and said in done.stdout and "s3cret" not in done.stdout.lower(), done
 
 
-def test_explain_says_where_pipelines_would_run_and_why_not_elsewhere(single, tmp_path):
+def test_explain_shows_placement_decisions(single, tmp_path):
     spec = write_specs(tmp_path, single)
     assert perun(single, "apply", "-f", spec).returncode == 0
     done = perun(single, "explain", "-f", spec)
-    assert done.returncode == 0 and done.stdout.startswith("plant/hot: on w1: it is there, and stays\n  WORKER  TAKES IT  WHY\n  w1      yes  "), done
+    assert done.returncode == 0 and done.stdout.startswith("plant/hot: on w1: stays on its current worker\n  WORKER  ELIGIBLE  REASON\n  w1      yes  "), done
     change(spec, group=lambda g: g["pipelines"][0].update(worker_selector={"zone": "a"}))
     done = perun(single, "explain", "-f", spec)
-    assert (done.returncode, done.stdout) == (1, "plant/hot: nowhere: no worker can take it\n  WORKER  TAKES IT  WHY\n  w1      no        labels do not match\n"), done
+    assert (done.returncode, done.stdout) == (1, "plant/hot: cannot be placed: no worker is eligible\n  WORKER  ELIGIBLE  REASON\n  w1      no        labels do not match\n"), done
     assert json.loads(perun(single, "explain", "-f", spec, "-o", "json").stdout)["feasible"] is False
 
 
-def test_explain_says_that_it_does_not_know_the_connectors_of_the_file(single, tmp_path):
+def test_explain_warns_that_it_ignores_connectors_in_the_file(single, tmp_path):
     done = perun(single, "explain", "-f", write_specs(tmp_path, single))
     assert (done.returncode, done.stderr.splitlines()[0]) == (
-        1, "perun: group plant is explained with the connectors of the cluster, not those of the files: apply new ones first")
+        1, "perun: group plant: explain uses only connectors that exist in the cluster; apply the new connectors first")
 
 
 def test_the_paho_warning_follows_the_current_cluster_connector(single, tmp_path):
@@ -245,20 +246,20 @@ def test_the_paho_warning_follows_the_current_cluster_connector(single, tmp_path
         assert warnings("check", program, "--connectors", spec) == count
 
 
-def test_no_state_is_promised_where_replicas_change_together_with_a_connector(single, tmp_path):
+def test_diff_warns_about_state_if_replicas_and_a_connector_change_together(single, tmp_path):
     source = 'stream A = SensorReading.from(mq, topic: "in/0").partition_by(sensor).window(9).aggregate(n: count())'
     spec = write_specs(tmp_path, single)
     change(spec, group=lambda g: g.update(pipelines=[{"name": "p", "source": source, "partition_key": "sensor"}]))
     assert perun(single, "apply", "-f", spec).returncode == 0
     Source(single.broker.port, ["in/0"]).publish(1).close()
-    wait_until(lambda: single.api().get("pipelines/plant/p").json["has_state"], 30, "the window to have something")
+    wait_until(lambda: single.api().get("pipelines/plant/p").json["has_state"], 30, "the pipeline to report state")
     change(spec, group=lambda g: g["pipelines"][0].update(replicas=2))
-    assert "; its streams keep what they remember\n" in perun(single, "diff", "-f", spec).stdout
+    assert "; its state will be kept\n" in perun(single, "diff", "-f", spec).stdout
     change(spec, connector=lambda c: c["params"].update(client="paho"))
-    assert "; what it remembers may be lost: apply the connectors first, and ask again\n" in perun(single, "diff", "-f", spec).stdout
+    assert "; its state may be reset (apply the connectors first, then run diff again)\n" in perun(single, "diff", "-f", spec).stdout
 
 
-def test_what_is_remembered_is_kept_with_another_connector_as_announced_and_a_viewer_is_told_what_is_left_out(tmp_path):
+def test_connector_update_keeps_state_and_a_viewer_gets_a_partial_diff(tmp_path):
     (tmp_path / "keys").write_text('{"keys":[{"key":"boss","role":"admin"},{"key":"look","role":"viewer"}]}')
     with Cluster(coordinators=1, workers=1, key="boss", coordinator_flags=["--api-keys", str(tmp_path / "keys")]) as cluster:
         state_test.deploy(cluster)
@@ -268,7 +269,7 @@ def test_what_is_remembered_is_kept_with_another_connector_as_announced_and_a_vi
         connector["params"]["keepalive"] = "30"
         path.write_text(json.dumps({"connectors": [connector]}))
         done = perun(cluster, "diff", "-f", path, "--api-key", "look")
-        assert (done.returncode, done.stdout) == (6, "connector mq: changes\n  keepalive: none -> 30\n") and "needs an operator's key" in done.stderr, done
-        assert "g/p: starts anew with it, and keeps what it remembers" in perun(cluster, "diff", "-f", path, "--api-key", "boss").stdout
+        assert (done.returncode, done.stdout) == (6, "connector mq: changed\n  keepalive: none -> 30\n") and "an operator key is required" in done.stderr, done
+        assert "g/p: will restart with the new settings and keep its state" in perun(cluster, "diff", "-f", path, "--api-key", "boss").stdout
         assert perun(cluster, "apply", "-f", path, "--api-key", "boss").returncode == 0
         assert state_test.finish(source.publish(13), results) == results.results and cluster.events_of("state_lost") == []

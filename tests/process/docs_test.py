@@ -1,5 +1,6 @@
-"""What the documents tell people to type does what they say, and their links lead somewhere."""
+"""Checks the documentation: commands produce the documented output, links resolve, and the site builds."""
 import functools
+import json
 import os
 import re
 import shutil
@@ -10,29 +11,31 @@ import pytest
 from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import ROOT, Process, free_port, wait_until
-from tests.process.tls_test import folder, sign                  # noqa: F401: the first is a fixture
+from tests.process.tls_test import folder, sign                  # noqa: F401 (folder is a fixture)
 
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md")), ROOT / "deploy/README.md", ROOT / "deploy/k8s/README.md", ROOT / "docker/README.md"]
+PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "SECURITY.md", *sorted((ROOT / "docs").rglob("*.md")), ROOT / "deploy/README.md", ROOT / "deploy/k8s/README.md", ROOT / "docker/README.md"]
+QUICKSTART = ROOT / "docs/getting-started/quickstart.md"
+THIS_FILE = "tests/process/docs_test.py"
 BLOCK = re.compile(r"^```\w*\n(.*?)^```$", re.M | re.S)
 
 
 def read(page):
-    """Commands that go on in the next line stand in one."""
+    """Returns the page's text with shell continuation lines joined."""
     return re.sub(r" \\\n +", " ", page.read_text())
 
 
-def typed_with_answers(block):
+def commands_with_output(block):
     return re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", block, re.M)
 
 
 def anchors(path):
-    """As GitHub makes them of headings."""
+    """Returns the anchors that GitHub generates for the page's headings."""
     text = re.sub(r"^```.*?^```$", "", path.read_text(), flags=re.M | re.S)
     return {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in re.findall(r"^#+ (.+)$", text, re.M)}
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
-def test_links_lead_somewhere(page):
+def test_links_resolve(page):
     for target in re.findall(r"\]\(([^)\s]+)\)", BLOCK.sub("", page.read_text())):
         if "://" in target:
             continue
@@ -40,6 +43,25 @@ def test_links_lead_somewhere(page):
         file = (page.parent / path).resolve() if path else page
         assert file.exists(), f"{page.name}: {target}"
         assert not anchor or anchor in anchors(file), f"{page.name}: {target}"
+
+
+def test_site_builds_with_valid_links_and_search_index(tmp_path):
+    """MkDocs 1.4 checks neither anchors nor navigation coverage, so this test checks both."""
+    done = subprocess.run(["mkdocs", "build", "--strict", "--site-dir", tmp_path], cwd=ROOT, capture_output=True, text=True, timeout=300, check=False)
+    assert done.returncode == 0, done.stderr
+    navigation = set(re.findall(r"\S+\.md$", (ROOT / "mkdocs.yml").read_text(), re.M))
+    assert navigation == {page.relative_to(ROOT / "docs").as_posix() for page in (ROOT / "docs").rglob("*.md")}
+    pages = {path.resolve(): path.read_text() for path in tmp_path.rglob("*.html") if path.name != "404.html"}
+    broken = set()
+    for page, html in pages.items():
+        assert not re.search(r'<(script|link|img)\b[^>]*="(https?:)?//', html), f"{page} loads a remote resource"
+        for path, anchor in set(re.findall(r'<\w[^<>]* (?:href|src)="([^":#]*)(?:#([^"]*))?"', html)):
+            target = (page.parent / path).resolve() if path else page
+            if not target.exists() or (anchor and f'id="{anchor}"' not in pages.get(target, "")):
+                broken.add(f"{page.name}: {path}#{anchor}")
+    assert not broken
+    index = (tmp_path / "search/search_index.json").read_text().lower()
+    assert [term for term in ("tumbling", "watermark", "backpressure", "mtls") if term not in index] == []
 
 
 @functools.cache
@@ -51,66 +73,72 @@ def flags_of(command):
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
 def test_commands_and_flags_exist(page):
     text = read(page).replace("\\|", "|")
-    typed = re.findall(r"^(?:\$ )?(perun [a-z].*)$", "".join(BLOCK.findall(text)), re.M) + re.findall(r"`(perun [a-z][^`]*)`", BLOCK.sub("", text))
-    for line in typed:
+    documented = re.findall(r"^(?:\$ )?(perun [a-z].*)$", "".join(BLOCK.findall(text)), re.M) + re.findall(r"`(perun [a-z][^`]*)`", BLOCK.sub("", text))
+    for line in documented:
         words = line.split("  #")[0].split(" >")[0].split()
-        deeper = " ".join(words[1:3])
-        has_more = deeper in ("coordinator recover", "members add", "members remove", "members promote", "backup save", "backup inspect", "backup restore")
-        name = deeper if has_more else "get" if words[1] == "members" else words[1]
+        subcommand = " ".join(words[1:3])
+        has_subcommand = subcommand in ("coordinator recover", "members add", "members remove", "members promote", "backup save", "backup inspect", "backup restore")
+        name = subcommand if has_subcommand else "get" if words[1] == "members" else words[1]
         code, flags = flags_of(name)
         assert code == 0, f"{page.name}: {line}: there is no such command"
         missing = {word.split("=")[0] for word in words if word.startswith("--")} - flags - {"--help", "--version"}
         assert not missing, f"{page.name}: {line}: no flag {missing}"
 
 
-# Each section that has a block of commands, and who types them. tests/process/runbooks_test.py has those in the sentences of the runbooks.
-TYPED_BY = {
-    "README.md": {"Two commands": "tests/run.py", "Five minutes by hand": "tests/process/docs_test.py"},
-    "deploy/README.md": {"deploy: perun as a service": "tests/package/package_test.py"},
-    "deploy/k8s/README.md": dict.fromkeys(["With Helm", "With kustomize", "Workers without disks", "Use it", "Change it"], "tests/process/kubernetes_test.py"),
-    "docker/README.md": {"A rule of your own in five minutes": "tests/e2e-compose/driver.py"},
-    "docs/api.md": {"API and command line": "tests/process/docs_test.py"},
-    "docs/guide.md": dict.fromkeys(["Try it without a broker", "Keep it right", "Put it to work"], "tests/process/cli_test.py"),
-    "docs/operating.md": {"Backup": "tests/process/backup_test.py", **dict.fromkeys(
-        ["Start", "Certificates", "Passwords of brokers and servers", "More coordinators, and fewer", "Watch", "Why did it not come out?"],
-        "tests/process/docs_test.py")},
-    "docs/vpl.md": {"10 Diagnostics": "tests/process/docs_test.py"},
+# Maps each section with a block of commands to the test that covers it. runbooks_test.py covers the runbooks.
+TESTED_BY = {
+    "README.md": {"Run the demo and the tests": "tests/run.py", "Deploy a rule with Compose and curl": THIS_FILE},
+    "deploy/README.md": {"Install the package": "tests/package/package_test.py"},
+    "deploy/k8s/README.md": dict.fromkeys(["Install with Helm", "Install with kustomize", "Workers without disks", "Connect to the cluster", "Regenerate the manifest"], "tests/process/kubernetes_test.py"),
+    "docker/README.md": {"Deploy a rule": "tests/e2e-compose/driver.py"},
+    "docs/reference/api/README.md": {"Example": THIS_FILE},
+    "docs/getting-started/first-rule.md": {"Simulate the rule": "tests/process/cli_test.py"},
+    "docs/how-to/test-rules.md": {"Record the expected output": "tests/process/cli_test.py"},
+    "docs/how-to/deploy-rules.md": {"Deploy to a cluster": "tests/process/cli_test.py"},
+    "docs/getting-started/quickstart.md": dict.fromkeys(
+        ["Start a cluster", "Deploy a rule", "Publish events", "Trigger a failover", "Check a rule for errors"], THIS_FILE),
+    "docs/operations/backup.md": dict.fromkeys(["Create a backup", "Restore a backup"], "tests/process/backup_test.py"),
+    "docs/operations/cluster.md": dict.fromkeys(["Start a cluster", "Add or remove coordinators"], THIS_FILE),
+    "docs/operations/security.md": dict.fromkeys(["TLS and mTLS", "Connector secrets"], THIS_FILE),
+    "docs/operations/monitoring.md": {"Check cluster health": THIS_FILE},
+    "docs/operations/troubleshooting.md": dict.fromkeys(["Trace live inputs", "Check the operator counters", "Test a sample message"], THIS_FILE),
+    "docs/reference/vpl/diagnostics.md": {"Diagnostics": THIS_FILE},
 }
 COMMAND = re.compile(r"^ *(\$ |\./|(sudo|apt|cmake|curl|docker|helm|kubectl|mosquitto\w*|openssl|perun|systemctl) [a-z-])", re.M)
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
-def test_no_block_of_commands_is_without_a_test(page):
+def test_every_command_block_has_a_test(page):
     title, found = "", set()
     for heading, block in re.findall(r"^#+ ([^\n]+)$|^ *```\w*\n(.*?)^ *```$", page.read_text(), re.M | re.S):
         title = heading or title
         found |= {title} if COMMAND.search(block) else set()
-    typists = TYPED_BY.get(page.relative_to(ROOT).as_posix(), {})
-    assert found == set(typists) and all((ROOT / typist).exists() for typist in typists.values())
+    runners = TESTED_BY.get(page.relative_to(ROOT).as_posix(), {})
+    assert found == set(runners) and all((ROOT / runner).exists() for runner in runners.values())
 
 
-def test_a_diagnostic_is_shown_as_it_is_given(tmp_path):
-    command, answer = BLOCK.search(read(ROOT / "docs/vpl.md").split("\n## 10 Diagnostics\n")[1])[1].split("\n", 1)
-    (tmp_path / "rule.vpl").write_text('connector plant = mqtt(host: "localhost")\n' + answer.splitlines()[1].strip() + "\n")
+def test_diagnostic_example_matches_output(tmp_path):
+    command, expected = BLOCK.search(read(ROOT / "docs/reference/vpl/diagnostics.md"))[1].split("\n", 1)
+    (tmp_path / "rule.vpl").write_text('connector plant = mqtt(host: "localhost")\n' + expected.splitlines()[1].strip() + "\n")
     done = subprocess.run([binary(), *command.split()[2:]], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode != 0 and done.stdout + done.stderr == answer, done
+    assert done.returncode != 0 and done.stdout + done.stderr == expected, done
 
 
-def test_every_command_stands_in_the_contract():
-    contract = (ROOT / "docs/api.md").read_text().split("\n## 8. Command line\n")[1].split("\n## ")[0]
+def test_cli_reference_lists_every_command():
+    contract = (ROOT / "docs/reference/cli.md").read_text()
     listed = re.findall(r"^  ([a-z]+) ", subprocess.run([binary(), "--help"], capture_output=True, text=True, timeout=60, check=True).stdout, re.M)
     assert len(listed) > 20 and [name for name in listed if not re.search(rf"`(perun )?{name}\b", contract)] == []
 
 
-def plain(text):
-    """Without what differs each time: numbers, and the widths of columns that follow from them."""
+def normalize(text):
+    """Normalizes numbers and column widths, which vary between runs."""
     return [re.sub(r"\d+(\.\d+)?", "0", re.sub(r" +", " ", line)).strip() for line in text.strip().split("\n")]
 
 
-def test_the_program_of_the_readme_is_checked_simulated_and_tested_as_it_is(single, tmp_path):
-    typed = dict(typed_with_answers("".join(BLOCK.findall(read(ROOT / "README.md")))))
+def test_quickstart_program_works_with_check_simulate_and_test(single, tmp_path):
+    documented = dict(commands_with_output("".join(BLOCK.findall(read(QUICKSTART)))))
     hot = '{"event_type":"SensorReading","sensor":7,"temperature":71.5}'
-    (tmp_path / "hot.vpl").write_text(typed["cat hot.vpl"])
+    (tmp_path / "hot.vpl").write_text(documented["cat hot.vpl"])
     (tmp_path / "hot.evt").write_text(f">sensors/7/reading {hot}\n")
 
     def perun(line):
@@ -118,68 +146,83 @@ def test_the_program_of_the_readme_is_checked_simulated_and_tested_as_it_is(sing
     assert perun("check hot.vpl").returncode == 0 and perun("simulate -p hot.vpl -e hot.evt").stdout == f"{hot}\n"
     assert perun("test --update hot.vpl").returncode == 0 and hot in (tmp_path / "hot.out").read_text()
     with_cluster = f"test hot.vpl --server {single.peer_urls[0]}"
-    assert perun(with_cluster).returncode == 1               # it has no such connector
+    assert perun(with_cluster).returncode == 1               # The connector does not exist yet.
     single.add_mqtt_connector("plant")
     assert perun(with_cluster).returncode == 0
 
 
-def test_five_minutes_by_hand(tmp_path):
-    """The README in one shell, typed by somebody who is not faster than the cluster."""
-    text = read(ROOT / "README.md").split("## Five minutes by hand\n")[1].split("\n## ")[0]
+def test_readme_rule_deploys_with_curl_and_alerts(single, tmp_path):
+    """Local processes replace the containers. tests/e2e-compose covers the Compose file itself."""
+    blocks = BLOCK.findall(read(ROOT / "README.md"))
+    (tmp_path / "hot.vpl").write_text(blocks[0])
+    steps = [step for block in blocks for step in commands_with_output(block)]
+    assert len(steps) == 5
+    timestamp = re.compile(r'"timestamp":"[^"]+"')
+    for command, expected in steps:
+        local = command.replace("http://localhost:9100", single.peer_urls[0])
+        local = local.replace('{"host":"mosquitto"}', json.dumps({"host": "127.0.0.1", "port": str(single.broker.port)}))
+        local = re.sub(r"docker compose exec -T mosquitto (\w+)", rf"\1 -p {single.broker.port}", local)
+        done = subprocess.run(["bash", "-c", local], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=True)
+        assert timestamp.sub("", done.stdout) == timestamp.sub("", expected), done
+
+
+def test_quickstart_runs_as_documented(tmp_path):
+    """Runs the quickstart in one shell, and waits for the cluster between steps."""
+    text = read(QUICKSTART)
     ports = {"18830": free_port(), "9100": free_port(2), "9001": free_port(), "9002": free_port()}
     waits = {"perun apply": 'grep -q "mosquitto version .* running" /tmp/perun.log && [ "$(perun get workers | grep -c " ready ")" = 2 ]',
              "perun get workers": "perun get workers | grep -q unhealthy",
              "mosquitto_pub": 'grep -q "Sending SUBACK to auto" /tmp/perun.log', "perun migrate": '[ -z "$(jobs -r %5 2>/dev/null)" ]'}
-    script, wanted = ["set -m", f"cd {tmp_path}"], {}
+    script, expected = ["set -m", f"cd {tmp_path}"], {}
     for block in BLOCK.findall(text):
         if not block.startswith("$ "):
             lines = [line for line in block.splitlines() if not line.startswith((".ci/install", "export PATH"))]
             script += [line.replace("perun coordinator", "perun coordinator --port 9100").replace("mosquitto -p", "mosquitto -v -p") for line in lines]
             continue
-        for command, output in typed_with_answers(block):
+        for command, output in commands_with_output(block):
             if command.startswith("cat "):
                 (tmp_path / command[4:]).write_text(output)
                 continue
             wait = next((condition for start, condition in waits.items() if command.startswith(start)), None)
             script += [f"until {wait}; do :; done"] if wait else []
-            script += [f"echo; echo '=== {len(wanted)}'", command]
-            wanted[len(wanted)] = command, output
+            script += [f"echo; echo '=== {len(expected)}'", command]
+            expected[len(expected)] = command, output
     script += ["echo; echo '=== end'", "kill $(jobs -p)"]
-    typed = "\n".join(script)
+    documented = "\n".join(script)
     for shown, port in ports.items():
-        typed = re.sub(rf"(?<=[ :\"]){shown}\b", str(port), typed)
-    typed = typed.replace("/tmp/perun", str(tmp_path / "perun"))
+        documented = re.sub(rf"(?<=[ :\"]){shown}\b", str(port), documented)
+    documented = documented.replace("/tmp/perun", str(tmp_path / "perun"))
     env = {**os.environ, "PATH": f"{os.path.dirname(binary())}:{os.environ['PATH']}", "PERUN_SERVER": f"http://127.0.0.1:{ports['9100']}",
-           "PERUN_PING_MISSES": "50"}    # as patient as a `Cluster`
-    done = subprocess.run(["bash", "-c", typed], env=env, capture_output=True, text=True, timeout=120, check=False)
-    said = dict(re.findall(r"^=== (\w+)\n(.*?)(?=^=== |\Z)", done.stdout, re.M | re.S))
-    for number, (command, output) in wanted.items():
+           "PERUN_PING_MISSES": "50"}    # Use the same relaxed timeout as the Cluster harness.
+    done = subprocess.run(["bash", "-c", documented], env=env, capture_output=True, text=True, timeout=120, check=False)
+    actual = dict(re.findall(r"^=== (\w+)\n(.*?)(?=^=== |\Z)", done.stdout, re.M | re.S))
+    for number, (command, output) in expected.items():
         if output and not command.startswith(("mosquitto_pub", "perun events", "perun check")):
-            assert plain(said[str(number)]) == plain(output), (command, done)
+            assert normalize(actual[str(number)]) == normalize(output), (command, done)
     assert '{"event_type":"SensorReading","sensor":7,"temperature":71.5}' in done.stdout
 
 
-def test_the_api_answers_as_its_first_example_says(single, tmp_path):
-    (_, _), *steps = typed_with_answers(BLOCK.search(read(ROOT / "docs/api.md"))[1])
+def test_api_example_matches_responses(single, tmp_path):
+    (_, _), *steps = commands_with_output(BLOCK.search(read(ROOT / "docs/reference/api/README.md"))[1])
     env = {**os.environ, "API": single.peer_urls[0] + "/api/v1/cluster"}
-    for command, answer in steps:
+    for command, expected in steps:
         if command.startswith("cat "):
-            (tmp_path / command[4:]).write_text(answer)
+            (tmp_path / command[4:]).write_text(expected)
             continue
         done = subprocess.run(["bash", "-c", command], env=env, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
-        assert done.stdout.strip() == answer.replace("\n ", "").strip(), done
+        assert done.stdout.strip() == expected.replace("\n ", "").strip(), done
 
 
-def section(title):
-    return read(ROOT / "docs/operating.md").split(f"\n## {title}\n")[1].split("\n## ")[0]
+def section(page, title):
+    return read(ROOT / f"docs/operations/{page}.md").split(f"\n## {title}\n")[1].split("\n## ")[0]
 
 
-def commands(title):
-    return [line.removeprefix("$ ") for block in BLOCK.findall(section(title)) for line in block.splitlines() if re.match(r"(\$ )?perun ", line)]
+def commands(page, title):
+    return [line.removeprefix("$ ") for block in BLOCK.findall(section(page, title)) for line in block.splitlines() if re.match(r"(\$ )?perun ", line)]
 
 
-class Typist:
-    """Types the commands of a page; machines 10.0.0.N are ports of this one."""
+class CommandRunner:
+    """Runs documented commands, mapping each address 10.0.0.N to a local port."""
 
     def __init__(self, folder):
         self.folder, self.ports, self.daemons = folder, {}, []
@@ -191,7 +234,7 @@ class Typist:
         for daemon in reversed(self.daemons):
             daemon.stop()
 
-    def here(self, line):
+    def localize(self, line):
         def port(address):
             return self.ports.setdefault(address, free_port(2))
         words = line.split()
@@ -204,9 +247,9 @@ class Typist:
             line += f" --port {port('127.0.0.1')}"
         return re.sub(r"(10\.0\.0\.\d+|127\.0\.0\.1):9100", lambda m: f"127.0.0.1:{port(m[1])}", line)
 
-    def type(self, line):
-        words = self.here(line).split()[1:]
-        if words[0] in ("coordinator", "server"):
+    def run(self, line):
+        words = self.localize(line).split()[1:]
+        if words[0] in ("coordinator", "worker"):
             words += [] if "--port" in words else ["--port", "0"]
             self.daemons.append(Process(f"d{len(self.daemons)}", [binary(), *words], self.folder, cwd=self.folder).start())
             return ""
@@ -218,64 +261,64 @@ class Typist:
         return f"http://127.0.0.1:{self.ports[f'10.0.0.{machine}']}"
 
 
-def test_a_group_starts_and_grows_as_it_is_written(tmp_path):
-    first, worker = commands("Start")
-    with Typist(tmp_path) as typist:
-        for n in (1, 2, 3):                  # "each with the same peers"
-            typist.type(first.replace("--bind 10.0.0.1", f"--bind 10.0.0.{n}").replace("--raft-node-id 1", f"--raft-node-id {n}"))
-        typist.type(worker)
+def test_cluster_starts_and_grows_as_documented(tmp_path):
+    first, worker = commands("cluster", "Start a cluster")
+    with CommandRunner(tmp_path) as runner:
+        for n in (1, 2, 3):
+            runner.run(first.replace("--bind 10.0.0.1", f"--bind 10.0.0.{n}").replace("--raft-node-id 1", f"--raft-node-id {n}"))
+        runner.run(worker)
 
         def shows(kind, pattern):
-            done = subprocess.run([binary(), "get", kind, "--server", typist.url(1)], capture_output=True, text=True, timeout=60, check=False)
+            done = subprocess.run([binary(), "get", kind, "--server", runner.url(1)], capture_output=True, text=True, timeout=60, check=False)
             return re.search(pattern, done.stdout)
         wait_until(lambda: shows("workers", r"(?m)^w1 +ready "), 60, "the worker")
-        typist.type(commands("Passwords of brokers and servers")[0].replace("/run/secrets", str(tmp_path)))
-        wait_until(lambda: shows("workers", r"(?m)^press-1 +ready "), 60, "the worker with a folder of secrets")
+        runner.run(commands("security", "Connector secrets")[0].replace("/run/secrets", str(tmp_path)))
+        wait_until(lambda: shows("workers", r"(?m)^press-1 +ready "), 60, "the worker with a secrets directory")
         wait_until(lambda: shows("members", r"(?s)(voter.*){3}"), 60, "three voters")
-        join, members, remove, add, promote = commands("More coordinators, and fewer")
-        typist.type(join)
-        wait_until(lambda: shows("members", r"(?m)^4 +voter +\w+ +HEALTHY"), 60, "the fourth")
-        assert typist.type(members).count("voter") == 4
-        assert typist.type(remove) == "member 4: removed, stop its process\n"
-        typist.daemons[-1].stop()
+        join, members, remove, add, promote = commands("cluster", "Add or remove coordinators")
+        runner.run(join)
+        wait_until(lambda: shows("members", r"(?m)^4 +voter +\w+ +HEALTHY"), 60, "the fourth voter")
+        assert runner.run(members).count("voter") == 4
+        assert runner.run(remove) == "member 4: removed; stop its process now\n"
+        runner.daemons[-1].stop()
         shutil.rmtree(tmp_path / "10.0.0.4")
-        typist.type(join.replace("--join http://10.0.0.1:9100", "--raft-join --raft-node-id 4"))            # one that stands by
-        typist.type(add)
+        runner.run(join.replace("--join http://10.0.0.1:9100", "--raft-join --raft-node-id 4"))            # Start the spare.
+        runner.run(add)
         wait_until(lambda: shows("members", r"(?m)^4 +spare +false +HEALTHY"), 60, "the spare")
-        typist.type(promote)
+        runner.run(promote)
         wait_until(lambda: shows("members", r"(?m)^4 +voter +\w+ +HEALTHY"), 60, "the spare to vote")
 
 
-def test_certificates_are_used_as_it_is_written(folder):          # noqa: F811
+def test_mtls_example_works(folder):          # noqa: F811
     for name in ("c1", "w1", "me"):
         sign(folder, name)
-    coordinator, worker, client = (line.replace("/var/lib/perun", "d1") for line in commands("Certificates"))
-    with Typist(folder) as typist:
-        typist.type(coordinator)
-        typist.daemons[0].wait_line("leader_changed", timeout=60)
-        typist.type(worker)
-        typist.daemons[1].wait_line("identified via WebSocket", timeout=60)
-        wait_until(lambda: " ready " in typist.type(client), 60, "the worker to be registered")
+    coordinator, worker, client = (line.replace("/var/lib/perun", "d1") for line in commands("security", "TLS and mTLS"))
+    with CommandRunner(folder) as runner:
+        runner.run(coordinator)
+        runner.daemons[0].wait_line("leader_changed", timeout=60)
+        runner.run(worker)
+        runner.daemons[1].wait_line("identified via WebSocket", timeout=60)
+        wait_until(lambda: " ready " in runner.run(client), 60, "the worker to be registered")
 
 
-def test_doctor_is_shown_as_it_answers():
+def test_doctor_example_matches_output():
     with Cluster(coordinators=1, workers=1, broker=False) as cluster:
-        shown = next(block for block in BLOCK.findall(section("Watch")) if block.startswith("$ perun doctor\n"))
+        shown = next(block for block in BLOCK.findall(section("monitoring", "Check cluster health")) if block.startswith("$ perun doctor\n"))
         done = subprocess.run([binary(), "doctor", "--server", cluster.peer_urls[0]], capture_output=True, text=True, timeout=60, check=False)
-        assert plain(done.stdout.replace(cluster.peer_urls[0], "http://127.0.0.1:9100")) == plain(shown.split("\n", 1)[1])
+        assert normalize(done.stdout.replace(cluster.peer_urls[0], "http://127.0.0.1:9100")) == normalize(shown.split("\n", 1)[1])
 
 
-def test_trace_and_why_are_shown_as_they_answer(single, tmp_path):
-    """With the first rule of the guide."""
-    trace, counts, why = (block for block in BLOCK.findall(section("Why did it not come out?")))
-    program = re.search(r"^```vpl\n(.*?)^```$", (ROOT / "docs/guide.md").read_text(), re.M | re.S)[1]
+def test_trace_and_why_examples_match_output(single, tmp_path):
+    """Uses the program from docs/getting-started/first-rule.md."""
+    trace, counts, why = (block for block in BLOCK.findall(section("troubleshooting", "A rule produces no output")))
+    program = re.search(r"^```vpl\n(.*?)^```$", (ROOT / "docs/getting-started/first-rule.md").read_text(), re.M | re.S)[1]
     single.add_mqtt_connector(name="plant")
     assert single.api().post("pipeline-groups", {"name": "ovens", "pipelines": [{"name": "hot", "source": program}]}).json["status"] == "running"
-    _, message, command, answer = why.splitlines()
+    _, message, command, expected = why.splitlines()
     (tmp_path / "message.evt").write_text(message + "\n")
     env = {**os.environ, "PERUN_SERVER": single.peer_urls[0]}
     done = subprocess.run([binary(), *command.split()[2:]], env=env, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
-    assert (done.returncode, done.stdout, done.stderr) == (0, "", answer + "\n"), done
+    assert (done.returncode, done.stdout, done.stderr) == (0, "", expected + "\n"), done
     command, *shown = trace.split("^C")[0].splitlines()
     tracing = subprocess.Popen([binary(), *command.split()[2:], "--once", str(len(shown) - 1)], env=env, stdout=subprocess.PIPE, text=True, bufsize=1)
     assert tracing.stdout.readline() == shown[0].replace(" 9.7 ", " 0 ") + "\n"
@@ -286,6 +329,6 @@ def test_trace_and_why_are_shown_as_they_answer(single, tmp_path):
     assert [tracing.stdout.readline().split("  ", 1)[1] for _ in shown[1:]] == [line.split("  ", 1)[1] + "\n" for line in shown[1:]]
     assert tracing.wait(30) == 0
     tracing.stdout.close()
-    command, answer = counts.split("\n", 1)
+    command, expected = counts.split("\n", 1)
     done = subprocess.run(command.replace("$ perun", binary()), shell=True, env=env, capture_output=True, text=True, timeout=60, check=True)
-    assert done.stdout == answer
+    assert done.stdout == expected

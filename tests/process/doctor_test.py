@@ -1,4 +1,4 @@
-"""perun doctor on clusters that are really broken: what it finds, what it says to do, and its exit code."""
+"""Tests the findings, suggested fixes and exit codes of `perun doctor` on clusters with real faults."""
 import json
 import os
 import re
@@ -9,7 +9,7 @@ from tests.harness.load import Source
 from tests.harness.preload import clock_that_can_go_back
 from tests.harness.process import PATIENCE_S, ROOT, Process, free_port, on_small_disk, wait_until
 from tests.process.conftest import deploy_filters, filter_program
-from tests.process.tls_test import folder                        # noqa: F401: a fixture
+from tests.process.tls_test import folder  # noqa: F401 (pytest fixture)
 
 WINDOW = 'stream W = SensorReading.from(mq, topic: "in/0").window(50).aggregate(n: count()).to(mq, topic: "out")\n'
 
@@ -20,14 +20,15 @@ def doctor(urls, *flags, key=None):
 
 
 def findings(urls, *flags, **more):
-    """(exit code, kind -> finding); of several of a kind the last."""
+    """Returns the exit code, the last finding of each kind, and the skipped checks."""
     done = doctor(urls, "-o", "json", *flags, **more)
     told = json.loads(done.stdout)
     return done.returncode, {f["kind"]: f for f in told["findings"]}, told["not_seen"]
 
 
 def wait_for(urls, *kinds, flags=(), **more):
-    """Until it finds these, whatever else. What each process counts is told each second."""
+    """Runs doctor until it reports at least the given kinds of findings. Polling is needed because workers report their
+    counters only once per second."""
     last = []
 
     def are_found():
@@ -36,17 +37,18 @@ def wait_for(urls, *kinds, flags=(), **more):
     try:
         wait_until(are_found, 60, f"{kinds} to be found", every=0.1)
     except AssertionError:
-        raise AssertionError(f"found {last}, not {kinds}") from None
+        raise AssertionError(f"found {last}, expected {kinds}") from None
     return last
 
 
-def test_a_sound_cluster_has_no_findings_and_then_each_loss_is_one():
+def test_healthy_cluster_has_no_findings_and_each_node_failure_adds_one():
     with Cluster(coordinators=3, workers=2) as cluster:
         deploy_filters(cluster, 2)
-        nothing = 0, "nothing to mend (coordinators 3, workers 2, pipelines 2)\n"
-        wait_until(lambda: (done := doctor(cluster.peer_urls)) and (done.returncode, done.stdout) == nothing, 30, "nothing to be found")
+        nothing = 0, "no problems found (coordinators 3, workers 2, pipelines 2)\n"
+        wait_until(lambda: (done := doctor(cluster.peer_urls)) and (done.returncode, done.stdout) == nothing, 30, "doctor to report no problems")
         cluster.workers[1].kill()
-        wait_until(lambda: cluster.worker_states()["w2"] == "unhealthy", 30, "the loss")         # doctor reads the history before the workers
+        # Doctor reads the history before the worker list, so an earlier run could see the loss without its cause.
+        wait_until(lambda: cluster.worker_states()["w2"] == "unhealthy", 30, "w2 to be marked unhealthy")
         code, found, _ = wait_for(cluster.peer_urls, "worker_lost", "one_worker")
         assert (code, found["worker_lost"]["subjects"], found["worker_lost"]["alert"]) == (1, ["w2"], "PerunWorkerUnhealthy")
         assert found["worker_lost"]["mend"].endswith("perun delete worker w2") and found["worker_lost"]["cause"] == "connection closed by peer"
@@ -59,10 +61,10 @@ def test_a_sound_cluster_has_no_findings_and_then_each_loss_is_one():
         assert (code, found["no_leader"]["level"]) == (1, "critical")
         cluster.coordinators[2].kill()
         done = doctor(cluster.peer_urls)
-        assert (done.returncode, done.stdout) == (2, "") and "no coordinator reachable" in done.stderr and "--server or PERUN_SERVER names them" in done.stderr
+        assert (done.returncode, done.stdout) == (2, "") and "no coordinator reachable" in done.stderr and "set the coordinator URLs with --server or PERUN_SERVER" in done.stderr
 
 
-def test_what_is_wrong_with_pipelines_is_said_with_the_command_that_mends_it():
+def test_pipeline_problems_are_reported_with_a_fix():
     with Cluster(coordinators=1, workers=1, worker_flags=["--max-pipelines", "4"]) as cluster:
         api, url = cluster.api(), cluster.peer_urls
         assert set(findings(url)[1]) == {"one_coordinator", "one_worker"}
@@ -75,7 +77,7 @@ def test_what_is_wrong_with_pipelines_is_said_with_the_command_that_mends_it():
         assert api.post("pipeline-groups?wait=1", spec).status == 201
         homeless = {"name": "h", "pipelines": [{"name": "p", "source": filter_program("a", "b"), "worker_selector": {"zone": "none"}}]}
         assert api.put("pipeline-groups/h?wait=0", homeless).status == 201
-        wait_until(lambda: all(cluster.placements()[name][1] == "Running" for name in ("g/hot", "g/avg")), 30, "both that read the topic to run")
+        wait_until(lambda: all(cluster.placements()[name][1] == "Running" for name in ("g/hot", "g/avg")), 30, "both pipelines on in/0 to run")
         events = Source(cluster.broker.port, ["in/0"]).publish(3)
         events.client.publish("in/0", b"no json", qos=1).wait_for_publish(30)
         events.close()
@@ -83,25 +85,25 @@ def test_what_is_wrong_with_pipelines_is_said_with_the_command_that_mends_it():
         assert (code, not_seen) == (1, [])
         assert found["connector_down"]["subjects"] == ["g/waits"] and "connection refused" in found["connector_down"]["cause"]
         assert found["pipeline_failed"]["subjects"] == ["g/fails"] and "PERUN_SECRET_NOT_SET" in found["pipeline_failed"]["cause"]
-        assert found["pipeline_unplaced"]["subjects"] == ["h/p"] and "no ready worker has room and the labels" in found["pipeline_unplaced"]["cause"]
+        assert found["pipeline_unplaced"]["subjects"] == ["h/p"] and "no ready worker has free capacity and the required labels" in found["pipeline_unplaced"]["cause"]
         assert found["standby_missing"]["subjects"] == ["g/avg"] and found["standby_missing"]["cause"] == "only one worker"
         assert re.search("perun trace g (hot|avg) --fate rejected", found["dead_letters"]["mend"])
         assert found["worker_full"]["cause"] == "4 pipelines"
-        wait_until(lambda: findings(url)[1]["dead_letters"]["cause"] == "2 inputs in all", 30, "both that read the topic in one finding")
+        wait_until(lambda: findings(url)[1]["dead_letters"]["cause"] == "2 inputs in total", 30, "one finding that covers both pipelines")
         assert found["pipeline_failed"]["mend"].endswith("perun rollback g")
         told = doctor(url).stdout
-        assert re.search(r"^critical  h/p: has no worker: no ready worker .*\n   users  .*\n    mend  .*\n    more  PerunPipelineNotRunning in ", told, re.M), told
+        assert re.search(r"^critical  h/p: pipeline is not assigned to a worker: no ready worker .*\n  impact  .*\n     fix  .*\n     see  PerunPipelineNotRunning in ", told, re.M), told
         assert told.index("critical") < told.index("warning") and told.splitlines()[-1].endswith(" (coordinators 1, workers 1, pipelines 5)")
 
 
-def test_a_broker_without_qos_2_is_found():
+def test_broker_without_qos_2_is_reported():
     with Cluster(coordinators=1, workers=1) as cluster:
         cluster.broker.config.write_text(cluster.broker.config.read_text() + "max_qos 1\n")
         cluster.broker.restart()
         cluster.add_mqtt_connector()
         source = 'stream S = SensorReading.from(mq, topic: "in/0").to(mq, topic: "out", qos: 2)\n'
         assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": source}]}).status == 201
-        wait_until(lambda: cluster.placements()["g/p"][1] == "Running", 30, "it to run")
+        wait_until(lambda: cluster.placements()["g/p"][1] == "Running", 30, "the pipeline to run")
         events = Source(cluster.broker.port, ["in/0"]).publish(1)
         events.wait_acked()
         events.close()
@@ -109,46 +111,47 @@ def test_a_broker_without_qos_2_is_found():
         assert (found["subjects"], found["cause"]) == (["g/p"], "QoS 2")
 
 
-def test_two_coordinators_and_a_worker_of_another_version_that_speaks_rest():
+def test_two_coordinators_and_an_older_rest_worker_are_reported():
     with Cluster(coordinators=2, workers=1, broker=False) as cluster:
         former = {"worker_id": "former", "address": f"http://127.0.0.1:{free_port()}", "api_key": "", "version": "0.0.1",
                   "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 9}}
         assert cluster.api().post("workers/register", former).status == 201
         code, found, not_seen = wait_for(cluster.peer_urls, "two_coordinators", "versions_differ", "worker_no_websocket")
         assert code == 1 and found["versions_differ"]["subjects"] == ["worker former"] and found["versions_differ"]["cause"] == "0.0.1"
-        assert len(not_seen) == 1 and "worker former" in not_seen[0] and "is not reached from here" in not_seen[0]
+        assert len(not_seen) == 1 and "worker former" in not_seen[0] and "is unreachable from this host" in not_seen[0]
 
 
-def test_any_key_that_reads_will_do_and_no_key_finds_nothing_out(tmp_path):
+def test_doctor_requires_at_least_a_viewer_key(tmp_path):
     keys = tmp_path / "keys.json"
     keys.write_text(json.dumps({"keys": [{"key": "boss", "role": "admin"}, {"key": "wall", "role": "viewer"}, {"key": "press", "role": "worker", "workers": "*"}]}))
     with Cluster(coordinators=1, workers=1, key="boss", coordinator_flags=["--api-keys", str(keys)]) as cluster:
         code, found, not_seen = findings(cluster.peer_urls, key="wall")
         assert (code, set(found), not_seen) == (1, {"one_coordinator", "one_worker"}, [])
-        for key, said in (("guess", "--api-key or PERUN_API_KEY gives the key"), (None, "--api-key or PERUN_API_KEY gives the key"), ("press", "a higher role")):
+        for key, said in (("guess", "set the key with --api-key or PERUN_API_KEY"), (None, "set the key with --api-key or PERUN_API_KEY"), ("press", "a higher role")):
             done = doctor(cluster.peer_urls, key=key)
             assert (done.returncode, done.stdout) == (2, "") and said in done.stderr, done
 
 
-def test_an_open_api_that_others_reach_is_found_and_what_is_not_reached_from_here_is_said():
+def test_open_api_and_skipped_checks_are_reported():
     with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=["--advertise-address", "http://coordinator.invalid:9100"]) as cluster:
         code, found, not_seen = wait_for(cluster.peer_urls, "open_api", "no_worker")
         assert code == 1 and found["open_api"]["cause"] == "http://coordinator.invalid:9100"
-        assert len(not_seen) == 1 and not_seen[0].startswith("disk, certificates and clock of coordinator 1: http://coordinator.invalid:9100 is not reached from here")
+        assert len(not_seen) == 1 and not_seen[0].startswith("disk, certificate and clock checks for coordinator 1: http://coordinator.invalid:9100 is unreachable from this host")
 
 
-def test_a_certificate_that_ends_soon_is_found(folder):              # noqa: F811
+def test_expiring_certificate_is_reported(folder):              # noqa: F811
     port = free_port(2)
     process = Process("c1", [binary(), "coordinator", "--port", port, "--data-dir", "d", "--tls-cert", "server.crt", "--tls-key", "server.key"], folder, cwd=folder)
     process.start()
     process.wait_line("leader_changed")
     url = [f"https://127.0.0.1:{port}"]
-    found = wait_for(url, "certificate_ends", flags=["--tls-ca-cert", str(folder / "ca.crt")])[1]       # it leads before it is listed as a member
+    # Poll, because the coordinator becomes the leader before it appears in the member list.
+    found = wait_for(url, "certificate_ends", flags=["--tls-ca-cert", str(folder / "ca.crt")])[1]
     assert found["certificate_ends"]["subjects"] == ["coordinator 1"] and found["certificate_ends"]["alert"] == "PerunCertificateExpires"
     process.stop()
 
 
-def test_a_disk_without_room_is_found(tmp_path):
+def test_low_disk_space_is_reported(tmp_path):
     port, data = free_port(2), tmp_path / "data"
     process = Process("c1", [*on_small_disk(data), binary(), "coordinator", "--port", port, "--data-dir", data], tmp_path)
     process.start()
@@ -161,7 +164,7 @@ def test_a_disk_without_room_is_found(tmp_path):
     process.stop()
 
 
-def test_clocks_that_differ_are_found(tmp_path):
+def test_clock_skew_is_reported(tmp_path):
     sign = tmp_path / "back"
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
         cluster.env = clock_that_can_go_back(sign, 7200)
@@ -172,13 +175,14 @@ def test_clocks_that_differ_are_found(tmp_path):
         sign.touch()
         _, found, _ = wait_for(cluster.peer_urls, "clocks_apart")
         ahead = re.fullmatch(r"coordinator [23] is (\d+) s ahead of coordinator 1", found["clocks_apart"]["cause"])
-        assert ahead and 7200 - PATIENCE_S < int(ahead[1]) <= 7200, found            # at least: the time that the answers took is taken off
+        # Doctor reports a lower bound, because it subtracts the response times.
+        assert ahead and 7200 - PATIENCE_S < int(ahead[1]) <= 7200, found
 
 
 def alerts():
     return set(re.findall(r"- alert: (\w+)", (ROOT / "docker/monitoring/rules.yml").read_text()))
 
 
-def test_each_finding_has_the_name_of_its_alert():
+def test_findings_refer_to_existing_alerts():
     rows = re.findall(r'^X\((\w+), (\w+), [A-Z]+, "(\w*)", ', (ROOT / "cli/findings.def").read_text(), re.M)
     assert len(rows) > 20 and all(kind.lower() == name and (alert == "" or alert in alerts()) for kind, name, alert in rows), rows

@@ -1,4 +1,4 @@
-"""The drill runner's words, and what it leaves behind for machines and people."""
+"""Tests the command line and the reports of the drill runner."""
 import json
 import subprocess
 
@@ -16,7 +16,7 @@ def said(*words):
     return done.returncode, done.stdout, done.stderr
 
 
-def test_run_in_front_may_be_said_or_left_out():
+def test_run_subcommand_is_optional():
     assert said("run", "list") == said("list")
     code, out, _ = said("list")
     listed = [line.split()[0] for line in out.splitlines()]
@@ -24,13 +24,13 @@ def test_run_in_front_may_be_said_or_left_out():
     assert code == 0 and [i for i in wanted if i not in listed] == []
 
 
-def test_each_drill_has_its_level_of_readiness():
+def test_each_drill_has_exactly_one_readiness_level():
     listed = {line.split()[0] for line in said("list")[1].splitlines() if " n " in line}
     levels = " ".join(readiness.LEVELS.values()).split()
     assert len(levels) == len(set(levels)) and set(levels) == listed
 
 
-def test_the_page_of_readiness_is_what_the_runbooks_and_its_own_results_make_it():
+def test_readiness_page_is_up_to_date():
     written = readiness.PAGE.read_text()
     assert readiness.rows_of(written) and readiness.render(readiness.rows_of(written)) == written, "run tests/drills/run readiness"
 
@@ -54,15 +54,15 @@ def test_a_report_replaces_the_results_of_its_own_drills(tmp_path):
 
 
 @pytest.mark.parametrize("words", [["run"], ["D-W01", "--n", "0"], ["run", "D-W01", "--n", "-1"], ["campaign", "--kills", "0"], []])
-def test_wrong_usage_is_2_and_nothing_is_run(words):
+def test_usage_error_exits_with_2_and_runs_nothing(words):
     code, out, complaint = said(*words)
     assert (code, out) == (2, "") and "error: " in complaint
 
 
-def test_an_unknown_drill_is_named_before_anything_is_run(monkeypatch):
+def test_unknown_drill_is_rejected_before_anything_runs(monkeypatch):
     monkeypatch.setenv("PERUN_BINARY", "/nowhere")
     code, out, complaint = said("run", "D-X99")
-    assert (code, out, complaint) == (1, "", "no drill D-X99; tests/drills/run list\n")
+    assert (code, out, complaint) == (1, "", "unknown drill D-X99; see tests/drills/run list\n")
 
 
 def test_the_report_splits_each_failover_into_its_four_parts(tmp_path):

@@ -1,4 +1,5 @@
-"""A filter with QoS 2 on a mosquitto as installed: its worker dies at any byte, and each event comes out once. DEATHS=1000 searches longer."""
+"""Tests exactly-once delivery with QoS 2 on Mosquitto. The main test kills the worker at random byte offsets of its
+MQTT traffic. Set DEATHS=1000 for a longer run."""
 import json
 import os
 import random
@@ -16,24 +17,25 @@ from tests.harness.process import Process
 
 DEATHS = int(os.environ.get("DEATHS", "12"))
 SEED = os.environ.get("SEED", "1")
-ROUND = 60                               # events between two; mosquitto keeps 1,000 for a client that is away
-BYTES_MAX = 4000                         # more than a worker writes for them
-# mosquitto forgets that an input of QoS 2 was acknowledged if the next connection ends before it has said so there (docs/guarantees.md).
+ROUND = 60  # Events between two kills. By default, Mosquitto queues at most 1,000 messages for an offline client.
+BYTES_MAX = 4000  # More bytes than a worker sends in one round.
+# Minimum bytes before a kill, by input QoS. Mosquitto loses the ack of a QoS 2 input if the next connection also closes
+# before the handshake resumes (see the delivery guarantees in the documentation).
 BYTES_MIN = {1: 1, 2: 300}
-PAUSE_EVERY = 10                         # deaths: then everything comes out before the next, so that its queue is never full
-PATIENCE_S = 300                         # only guards against hanging
-QUOTA = 20                               # publications of QoS 2 that mosquitto takes from one client at a time
+PAUSE_EVERY = 10  # Drain the backlog after this many kills, so that the broker's queue never fills up.
+TIMEOUT_S = 300  # Generous, because the machine may be busy.
+QUOTA = 20  # Maximum number of in-flight QoS 2 messages that Mosquitto accepts from one client.
 
 
 class Wire:
-    """Between workers and the broker: passes bytes on, counts those to the broker, and ends all connections when told."""
+    """A single-threaded TCP proxy between the worker and the broker that can stop after an exact number of bytes."""
 
     def __init__(self, broker):
         self.broker = broker
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.port = self.listener.getsockname()[1]
-        self.other = {}                  # socket -> the one at the other end
-        self.to_broker = set()           # sockets of workers
+        self.other = {}  # Maps each socket to its counterpart.
+        self.to_broker = set()  # Worker-side sockets, whose data is forwarded to the broker.
 
     def _accept(self):
         worker, broker = self.listener.accept()[0], socket.create_connection((self.broker.host, self.broker.port))
@@ -42,22 +44,22 @@ class Wire:
         self.other.update({worker: broker, broker: worker})
         self.to_broker.add(worker)
 
-    def _end(self, socket_of_pair):
+    def _close_pair(self, socket_of_pair):
         for end in (self.other.pop(socket_of_pair), socket_of_pair):
             self.other.pop(end, None)
             self.to_broker.discard(end)
             end.close()
 
-    def run(self, is_over, bytes_left=1 << 40):
-        """Until is_over(), or until so many bytes have reached the broker."""
-        deadline = time.monotonic() + PATIENCE_S
-        while bytes_left > 0 and not is_over():
-            assert time.monotonic() < deadline, "not all events have come out"
+    def run(self, is_done, bytes_left=1 << 40):
+        """Forwards traffic until is_done() is true or `bytes_left` bytes have been sent to the broker."""
+        deadline = time.monotonic() + TIMEOUT_S
+        while bytes_left > 0 and not is_done():
+            assert time.monotonic() < deadline, "timed out waiting for all outputs"
             for end in select.select([self.listener, *self.other], [], [], 0.01)[0]:
                 if end is self.listener:
                     self._accept()
                     continue
-                if end not in self.other:                # its pair has just ended
+                if end not in self.other:  # The socket was just closed together with its counterpart.
                     continue
                 data = end.recv(65536)
                 if end in self.to_broker:
@@ -66,25 +68,26 @@ class Wire:
                 if data:
                     self.other[end].sendall(data)
                 else:
-                    self._end(end)
+                    self._close_pair(end)
 
     def cut(self, is_reset):
-        """is_reset: what the broker has not read is lost, as when a killed process leaves unread bytes."""
+        """Closes all connections. With is_reset, sends a TCP reset so that the broker loses unread data. This happens
+        when a process is killed with data in its receive buffer."""
         for end in list(self.to_broker):
             if is_reset:
                 self.other[end].setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-            self._end(end)
+            self._close_pair(end)
 
 
 @pytest.mark.parametrize("version, inputs", [("3.1.1", 1), ("5", 2)])
-def test_at_whatever_byte_a_worker_dies_nothing_is_lost_or_doubled(tmp_path, version, inputs):
+def test_worker_crash_at_any_byte_loses_and_duplicates_nothing(tmp_path, version, inputs):
     chance, outputs = random.Random(f"{SEED} {inputs}"), ["out/a", "out/b"]
     broker = Broker(tmp_path)
     broker.config.write_text(f"listener {broker.port} 127.0.0.1\nallow_anonymous true\nlog_dest stderr\n")
     broker.start()
     wire = Wire(broker)
     program = f'connector mq = mqtt(host: "127.0.0.1", port: {wire.port}, qos: 2, version: "{version}", client_id: "exact")\n'
-    for number, topic in enumerate(outputs):                                    # one input, two outputs
+    for number, topic in enumerate(outputs):  # Each matching input produces two outputs.
         program += f'stream S{number} = SensorReading.from(mq, topic: "in").where(temperature > 50.0).to(mq, topic: "{topic}")\n'
     (tmp_path / "exact.vpl").write_text(program)
     worker = Process("perun", [binary(), "run", "-f", tmp_path / "exact.vpl"], tmp_path).start()
@@ -123,7 +126,7 @@ def test_a_backlog_that_fills_the_outbox_during_recovery_is_delivered_once(tmp_p
     program = (f'connector mq = mqtt(host: "127.0.0.1", port: {broker.port}, client_id: "backlog")\n'
                f'stream S = E.from(mq, topic: "in"){operators}.to(mq, topic: "out", qos: 2)\n')
     worker = Process("perun", [binary(), "run", "-c", program], tmp_path).start()
-    worker.wait_line("state=running", PATIENCE_S)
+    worker.wait_line("state=running", TIMEOUT_S)
     if fault == "kill":
         worker.kill()
     else:
@@ -132,7 +135,7 @@ def test_a_backlog_that_fills_the_outbox_during_recovery_is_delivered_once(tmp_p
     sink, source, total = Sink(broker.port, ["out"]), Source(broker.port, ["in"]), messages * batch
     for first in range(0, total, batch):
         events = [{"seq": seq, "pad": "x" * pad_bytes} for seq in range(first, first + batch)]
-        source.client.publish("in", json.dumps(events), qos=1).wait_for_publish(PATIENCE_S)
+        source.client.publish("in", json.dumps(events), qos=1).wait_for_publish(TIMEOUT_S)
     if fault == "kill":
         worker.start()
     else:

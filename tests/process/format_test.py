@@ -1,4 +1,5 @@
-"""Data directories in other formats. Each test rewrites the format numbers in the files of a real coordinator."""
+"""Tests data directories written by older and newer versions, by rewriting the format numbers in a real coordinator's
+files."""
 import re
 import struct
 
@@ -9,8 +10,8 @@ from tests.harness.process import wait_until
 from tests.process.backup_test import about, perun
 from tests.process.members_test import names, write
 
-HEADER_BYTES = 56                        # of log files and snapshot files
-RECORD_BYTES = 32                        # struct record in raft/log_files.c
+HEADER_BYTES = 56  # Header size of log files and snapshot files.
+RECORD_BYTES = 32  # Size of struct record in raft/log_files.c.
 OLD, NEW = 6, 9
 
 
@@ -49,7 +50,7 @@ def rewrite_snapshots(folder, *formats):
 
 
 def wait_negotiated(cluster):
-    """Returns the log index of a state that has a negotiated format."""
+    """Waits until the cluster has negotiated its format, and returns the current log index."""
     path = cluster.folder / "backup"
 
     def index():
@@ -124,5 +125,5 @@ def test_a_downgrade_works_before_the_format_is_raised(stopped):
 
 def test_a_downgrade_fails_after_the_format_is_raised(stopped):
     rewrite_log(stopped.data_dir, NEW, NEW)
-    stopped.start(wait=False).process.wait_line("the group is newer than this coordinator")
+    stopped.start(wait=False).process.wait_line("the cluster uses a newer format than this coordinator supports")
     assert stopped.process.wait() == 1

@@ -1,4 +1,4 @@
-"""What the harness promises its tests on a machine that has other things to do."""
+"""Tests that the harness stays reliable when its threads are delayed on a busy machine."""
 import queue
 import socket
 import threading
@@ -8,11 +8,11 @@ import pytest
 from tests.harness.broker import Bridge
 from tests.harness.process import Process, WaitTimeout
 
-STARVED_S = 1.5                          # longer than a process may be gone before its last words are given up
+STARVED_S = 1.5  # Longer than the 1 s after which wait_line() may give up on an exited process.
 
 
 class Starved(Process):
-    """Its output is read only some time after it has ended, as on a busy machine."""
+    """A Process whose reader thread does not run until well after the child has exited."""
 
     def _read(self, child):
         child.wait()
@@ -20,20 +20,21 @@ class Starved(Process):
         super()._read(child)
 
 
-def test_the_last_words_of_a_process_are_found_after_its_end(tmp_path):
+def test_wait_line_finds_output_that_is_read_after_the_exit(tmp_path):
     process = Starved("brief", ["echo", "last words"], tmp_path).start()
     assert process.wait_line("last words", 30) == "last words"
     assert process.returncode == 0
 
 
-def test_what_an_ended_process_has_not_said_is_not_waited_for(tmp_path):
+def test_wait_line_fails_early_if_the_process_has_exited(tmp_path):
     process = Process("brief", ["echo", "last words"], tmp_path).start()
-    with pytest.raises(WaitTimeout, match="it has ended; last lines:\n  last words"):
+    with pytest.raises(WaitTimeout, match="the process has exited; last lines:\n  last words"):
         process.wait_line("something else", 3600)
 
 
-def test_a_bridge_passes_on_the_last_words_of_who_can_no_longer_be_written_to():
-    """As TCP does. Its two directions are two threads, and either may be late."""
+def test_bridge_delivers_pending_data_from_a_closed_peer():
+    """The bridge uses one thread per direction. A write error in one thread must not discard data that the other has
+    yet to forward."""
     pieces, may_pass = queue.SimpleQueue(), threading.Event()
     with socket.create_server(("127.0.0.1", 0)) as server:
         bridge = Bridge(server.getsockname()[1]).open()

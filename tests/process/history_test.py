@@ -1,4 +1,4 @@
-"""The judge of the drill D-C10: what it lets pass, and what it does not."""
+"""Tests the linearizability checker that drill D-C10 uses."""
 import math
 import random
 
@@ -9,25 +9,26 @@ from tests.drills.history import Operation, connector, contradiction, group
 PUT_1 = Operation("put", 0, 1, (201, 1), "a")
 
 
-def test_operations_at_the_same_time_may_have_been_in_any_order():
+def test_concurrent_operations_may_be_ordered_either_way():
     later = Operation("put", 0, 3, (200, 2), "b")
     reads = [Operation("get", 1.5, 2, (200, 1)), Operation("get", 2.1, 3, (200, 2))]
     assert contradiction([later, PUT_1, *reads], group) is None
-    assert contradiction([later, PUT_1, *(o._replace(answer=a.answer) for o, a in zip(reads, reversed(reads)))], group) is not None
+    assert contradiction([later, PUT_1, *(o._replace(response=a.response) for o, a in zip(reads, reversed(reads)))], group) is not None
 
 
 @pytest.mark.parametrize("wrong", [
-    [Operation("get", 2, 3, (404, None))],                                                        # lost
-    [Operation("delete", 2, 3, (200, None)), Operation("get", 4, 5, (200, 1))],                   # an old state is read
-    [Operation("put", 2, 5, (200, 2), "b", 1), Operation("put", 2, 5, (200, 2), "c", 1)],         # both replaced version 1
-    [Operation("put", 2, 3, (412, 2), "b", 1)],                                                   # a version that nobody wrote
-    [Operation("put", 2, 3, (200, 2), "b"), Operation("put", 4, 5, (200, 2), "c")],               # the first one is undone
+    [Operation("get", 2, 3, (404, None))],  # Lost write.
+    [Operation("delete", 2, 3, (200, None)), Operation("get", 4, 5, (200, 1))],  # Stale read.
+    # Two conditional writes both replaced version 1.
+    [Operation("put", 2, 5, (200, 2), "b", 1), Operation("put", 2, 5, (200, 2), "c", 1)],
+    [Operation("put", 2, 3, (412, 2), "b", 1)],  # The response reports a version that was never written.
+    [Operation("put", 2, 3, (200, 2), "b"), Operation("put", 4, 5, (200, 2), "c")],  # The second write lost the first.
 ])
-def test_what_one_copy_could_not_have_answered_is_found(wrong):
+def test_non_linearizable_history_is_rejected(wrong):
     assert contradiction([PUT_1, *wrong], group) is not None
 
 
-def test_a_write_without_an_answer_may_take_effect_late_or_never_but_not_twice():
+def test_write_without_a_response_takes_effect_at_most_once():
     lost = Operation("put", 2, value="b")
     reads = [Operation("get", 10 + n, 10.5 + n, (200, version)) for n, version in enumerate([1, 1, 2])]
     assert contradiction([PUT_1, lost], group) is None
@@ -36,17 +37,17 @@ def test_a_write_without_an_answer_may_take_effect_late_or_never_but_not_twice()
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_what_one_copy_has_answered_passes_and_one_wrong_answer_does_not(seed):
-    """Each operation has its effect at a whole number of seconds, and begins and ends up to three seconds from it."""
+def test_random_linearizable_history_passes_until_a_response_is_altered(seed):
+    """Each operation takes effect at a whole second, and starts and ends within three seconds of that time."""
     chance, state, history = random.Random(seed), None, []
     for moment in range(200):
         kind = chance.choice(["get", "get", "put", "put", "post", "delete"])
         asked = Operation(kind, moment - 3 * chance.random(), moment + 3 * chance.random(), None, f"v{moment}" if kind in ("put", "post") else None)
         answer, state = connector(state, asked)
         is_unknown = kind != "get" and chance.random() < 0.05
-        history.append(asked._replace(end=math.inf) if is_unknown else asked._replace(answer=answer))
+        history.append(asked._replace(end=math.inf) if is_unknown else asked._replace(response=answer))
     assert contradiction(history, connector) is None
     read = next(n for n in range(100, 200) if history[n].kind == "get")
-    old = next(o.value for o in history if o.kind == "put" and o.answer == (200, None))
-    history[read] = history[read]._replace(answer=(200, old))
+    old = next(o.value for o in history if o.kind == "put" and o.response == (200, None))
+    history[read] = history[read]._replace(response=(200, old))
     assert contradiction(history, connector) is not None

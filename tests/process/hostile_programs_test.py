@@ -1,8 +1,7 @@
-"""Programs of 64 KiB made to cost: a diagnostic or a program comes back, in little processor time that grows with the size and not with its square.
+"""Tests that compile time stays roughly linear for adversarial 64 KiB programs.
 
-The bound of docs/vpl.md is 50 ms. Here no time is judged, only how it compares with that of an empty program on the same machine, and with that of
-an eighth of the size; `python3 tests/process/hostile_programs_test.py` prints what each program costs.
-"""
+The VPL reference states a bound of 50 ms. To be independent of machine speed, the test compares CPU time with that of
+an empty program and of a program one eighth the size. Run this file directly to print the time for each program."""
 import json
 import random
 import resource
@@ -17,11 +16,13 @@ if __name__ == "__main__":
 from tests.harness.cluster import binary            # noqa: E402
 
 SIZE = 65536
-SLOWER = 6 if "debug" in binary() or "asan" in binary() else 1          # beside the start of the process
+# Slowdown of debug and sanitizer builds, relative to process startup.
+SLOWER = 6 if "debug" in binary() or "asan" in binary() else 1
 
 
 def filled(size, piece, head="", tail=""):
-    """`head`, then as many pieces as there is room for, then `tail`. A piece may be a function of its number."""
+    """Returns `head`, as many copies of `piece` as fit into `size` bytes, and `tail`. `piece` may be a function of the
+    copy's index."""
     made, left, count = [head], size - len(head.encode()) - len(tail.encode()), 0
     while True:
         text = piece(count) if callable(piece) else piece
@@ -42,7 +43,7 @@ def word(n, length=12):
 
 
 def near(n, of=40):
-    """A name one letter away from one of word(0) .. word(of - 1)."""
+    """Returns a name that differs in one letter from word(n % of)."""
     made, letters = random.Random(n), list(word(n % of))
     letters[made.randrange(len(letters))] = made.choice("xyz")
     return "".join(letters)
@@ -51,7 +52,7 @@ def near(n, of=40):
 S = "stream S = E.where("
 X = "stream S = E.emit(a: "
 MQ = 'connector C = mqtt(host: "a")\n'
-# name -> (piece, head, tail) or a function of the size
+# Maps each case to the arguments (piece, head, tail) of filled(), or to a function that takes the size.
 SHAPES = {
     "parentheses": ("(", "let a = "), "brackets": ("[", "let a = "), "braces": ("{a:", "let a = "), "calls": ("f(", "let a = "), "minus": ("-", "let a = ", "1"),
     "nots": ("not ", S, "x)"), "ifs": ("if a then b else ", S, "x)"), "if_statements": ("if ", "fn f(x):\n    ", "x: 1\n"), "lambdas": ("x => ", S, "x)"),
@@ -108,7 +109,7 @@ def program(shape, size):
 
 
 def cost(path, source, runs=3):
-    """Seconds of processor time of one `perun check`, the least of some runs, and what it said."""
+    """Runs `perun check` several times. Returns the lowest CPU time in seconds and the last result."""
     path.write_bytes(source)
     least = None
     for _ in range(runs):
@@ -121,14 +122,14 @@ def cost(path, source, runs=3):
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-def test_a_hostile_program_is_answered_at_once(tmp_path, shape):
+def test_hostile_program_is_checked_in_linear_time(tmp_path, shape):
     large, done = cost(tmp_path / "p.vpl", program(shape, SIZE))
     answer = json.loads(done.stdout)
     assert done.returncode == (0 if answer["valid"] else 1), done.stderr[-2000:]
     assert answer["valid"] or answer["diagnostics"][0]["message"] != "", answer
     assert len(answer["diagnostics"]) <= 20
     (empty, _), (small, _) = cost(tmp_path / "p.vpl", b""), cost(tmp_path / "p.vpl", program(shape, SIZE // 8))
-    times = f"{empty * 1000:.0f} ms for nothing, {small * 1000:.0f} ms for an eighth, {large * 1000:.0f} ms for all of it"
+    times = f"empty program: {empty * 1000:.0f} ms, one eighth size: {small * 1000:.0f} ms, full size: {large * 1000:.0f} ms"
     assert large < 70 * SLOWER * empty, times
     assert large < 20 * small + 14 * SLOWER * empty, f"{times}: more than linear"
 

@@ -1,4 +1,4 @@
-"""Everything on IPv6: a group of coordinators, a worker, and a broker whose URL has a user with characters that URLs need."""
+"""Tests coordinators, a worker and a broker on IPv6, with percent-encoded credentials in the broker URL."""
 import shutil
 import socket
 import subprocess
@@ -31,14 +31,14 @@ def on_ipv6(cluster):
 
 
 def guarded_broker(folder, port):
-    """On 127.0.0.1 and, on `port`, on ::1."""
+    """Returns a password-protected broker that listens on [::1]:`port` in addition to 127.0.0.1."""
     passwords = folder / "passwords"
     passwords.touch(0o600)
     subprocess.run([shutil.which("mosquitto_passwd") or "/usr/bin/mosquitto_passwd", "-b", passwords, "us@er", "p:w"], check=True)
     return Broker(folder, extra=f"listener {port} ::1\nallow_anonymous false\npassword_file {passwords}\n")
 
 
-@pytest.mark.skipif(not has_ipv6(), reason="this machine has no ::1")
+@pytest.mark.skipif(not has_ipv6(), reason="IPv6 loopback is not available")
 def test_coordinators_a_worker_and_a_broker_on_ipv6():
     cluster = on_ipv6(Cluster(coordinators=3, workers=1, coordinator_flags=["--bind", "::1"], worker_flags=["--bind", "::1"]))
     port = free_port()
@@ -49,6 +49,7 @@ def test_coordinators_a_worker_and_a_broker_on_ipv6():
         spec = {"name": "mq", "connector_type": "mqtt", "params": {"url": f"mqtt://us%40er:p%3aw@[::1]:{port}/"}}
         shown = cluster.api().post("connectors", spec).json
         assert shown["params"]["url"] == f"mqtt://us%40er:***@[::1]:{port}/"
-        assert cluster.api().put("connectors/mq", shown).json["rolled_pipelines"] == []      # "***" stands for the password that is stored
+        # The mask "***" keeps the stored password.
+        assert cluster.api().put("connectors/mq", shown).json["rolled_pipelines"] == []
         answer = cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in", "out")}]})
         assert answer.json["status"] == "running", answer

@@ -1,4 +1,4 @@
-"""Section 8.2 of docs/api.md and 6.6 of docs/vpl.md: perun check, simulate and run as their users see them - files, pipes, terminals, signals."""
+"""Tests `perun check`, `simulate`, `run` and `test` with real files, pipes, terminals and signals."""
 import errno
 import http.server
 import json
@@ -24,7 +24,7 @@ INTERRUPTED = "perun simulate: interrupted before the end of -"
 
 
 def perun(*argv, stdin=None, timeout=60):
-    """With bytes as they are: a terminal and a file see the same."""
+    """Runs perun and captures its output as raw bytes."""
     return subprocess.run([binary(), *map(str, argv)], env={}, input=stdin, capture_output=True, timeout=timeout, check=False)
 
 
@@ -35,7 +35,7 @@ def simulate(tmp_path, events, *flags, program=PROGRAM):
 
 
 def summary(done):
-    """The last line, as numbers."""
+    """Parses the summary line of `perun simulate` into a dictionary of numbers."""
     name, *pairs = done.stderr.decode().strip().split("\n")[-1].split(" ")
     assert name == "simulate:", done
     return {key: float(value) for key, value in (pair.split("=") for pair in pairs)}
@@ -45,25 +45,26 @@ def event(x):
     return b'{"type":"E","x":%d}\n' % x
 
 
-# ---- check -----------------------------------------------------------------------------------------------------------------------------
-def test_check_shows_every_mistake_with_its_line_and_a_caret(tmp_path):
+# perun check
+def test_check_shows_each_error_with_its_line_and_a_caret(tmp_path):
     path = tmp_path / "bad.vpl"
     path.write_text('connector Broker = mqtt(host: "localhost")\nstream A = E.from(Brokr, topic: "in")\n\tstream B = A.whree(x > "漢字")\nlet c = 5x\n')
     done = perun("check", path)
     assert (done.returncode, done.stdout) == (1, b""), done
     assert done.stderr.decode() == (
-        f'{path}:2:19: warning W033: connector `Brokr` is not declared here: the cluster must have it (did you mean `Broker`?)\n'
+        f'{path}:2:19: warning W033: connector `Brokr` is not declared in this program, so the cluster must provide it (did you mean `Broker`?)\n'
         '  stream A = E.from(Brokr, topic: "in")\n'
         '                    ^\n'
-        f'{path}:3:15: error E021: no operator `whree` (did you mean `where`?)\n'
+        f'{path}:3:15: error E021: unknown operator `whree` (did you mean `where`?)\n'
         '  \tstream B = A.whree(x > "漢字")\n'
         '  \t             ^\n'
-        f'{path}:4:9: error E016: number `5x` is out of range or malformed (put a blank or an operator behind it; units are ns us ms s m h d)\n'
+        f'{path}:4:9: error E016: invalid number `5x` (add a space or an operator after the number, '
+        'or write a duration as an integer with the unit ns, us, ms, s, m, h or d)\n'
         '  let c = 5x\n'
         '          ^\n')
 
 
-def test_check_and_simulate_know_the_connectors_that_a_file_tells(tmp_path):
+def test_check_and_simulate_read_connectors_from_a_file(tmp_path):
     program, known = tmp_path / "p.vpl", tmp_path / "known.json"
     program.write_text('stream A = E.from(plant, topic: "in/+").to(plant)\n')
     known.write_text('{"connectors":[{"name":"plant","connector_type":"mqtt","params":{"host":"b1","port":1883,"topic":"out"}}]}')
@@ -71,26 +72,27 @@ def test_check_and_simulate_know_the_connectors_that_a_file_tells(tmp_path):
     assert perun("check", "--connectors", known, program).stderr == b""
     done = perun("simulate", "-p", program, "-e", "-", "--topic", "--connectors", known, stdin=b'>in/1 {"x":1}\n')
     assert (done.returncode, done.stdout) == (0, b'out\t{"x":1}\n'), done
-    known.write_text("connectors:\n  - {name: plant, connector_type: mqtt, params: {host: b1, port: 1883, topic: out}}\n---\nname: g\npipelines: []\n")     # as apply takes it
+    # The spec file format of `perun apply` is also accepted.
+    known.write_text("connectors:\n  - {name: plant, connector_type: mqtt, params: {host: b1, port: 1883, topic: out}}\n---\nname: g\npipelines: []\n")
     assert perun("check", "--connectors", known, program).stderr == b""
     known.write_text('{"connectors":[]}')
     done = perun("check", "--connectors", known, program)
     assert done.returncode == 1 and b'error E030: no connector named "plant"' in done.stderr, done
     known.write_text("[]")
     done = perun("check", "--connectors", known, program)
-    assert done.returncode == 1 and b'{"connectors":[...]} is needed' in done.stderr, done
+    assert done.returncode == 1 and b'expected {"connectors":[...]}' in done.stderr, done
 
 
 
-def test_check_answers_an_editor_in_json(tmp_path):
+def test_check_prints_json_diagnostics(tmp_path):
     path = tmp_path / "p.vpl"
     path.write_text("stream A = E.whree(x > 1)\n")
     done = perun("check", "-o", "json", path)
     assert done.returncode == 1 and done.stderr == b"", done
     answer = json.loads(done.stdout)
     assert answer == {"valid": False, "streams": 0, "statements": 0, "more": 0, "diagnostics": [
-        {"code": "W031", "severity": "warning", "line": 1, "column": 12, "end_column": 13, "message": "no source delivers `E`", "hint": "`E.from(...)`"},
-        {"code": "E021", "severity": "error", "line": 1, "column": 14, "end_column": 19, "message": "no operator `whree`", "hint": "did you mean `where`?",
+        {"code": "W031", "severity": "warning", "line": 1, "column": 12, "end_column": 13, "message": "event type `E` has no source", "hint": "add a stream with `E.from(...)`"},
+        {"code": "E021", "severity": "error", "line": 1, "column": 14, "end_column": 19, "message": "unknown operator `whree`", "hint": "did you mean `where`?",
          "fix": {"from": 14, "to": 19, "text": "where"}}]}
     path.write_text(PROGRAM)
     done = perun("check", "--output", "json", path)
@@ -98,40 +100,40 @@ def test_check_answers_an_editor_in_json(tmp_path):
     assert done.returncode == 0 and (answer["valid"], answer["streams"], answer["statements"]) == (True, 1, 1), done
 
 
-def test_mistakes_are_shown_in_the_file_that_has_them(tmp_path):
+def test_errors_in_imports_name_the_imported_file(tmp_path):
     (tmp_path / "lib").mkdir()
     main, lib = tmp_path / "p.vpl", tmp_path / "lib/rules.vpl"
     main.write_text('# none\nlet a = sqrt(4)\nimport "lib/rules.vpl"\n')
     lib.write_text("let b = sqrt(a)\n  let c = sqrt(0 - b)\n")
-    shown = f"{lib}:2:11: error E042: `c` has no value (`sqrt` at 2:11 gives null)\n    let c = sqrt(0 - b)\n            ^\n"
+    shown = f"{lib}:2:11: error E042: `c` has no value (`sqrt` at 2:11 evaluates to null)\n    let c = sqrt(0 - b)\n            ^\n"
     assert perun("check", main).stderr.decode() == shown
     assert perun("simulate", "-p", main, "-e", "-", stdin=b"").stderr.decode() == shown
     assert [(d["file"], d["line"]) for d in json.loads(perun("check", "-o", "json", main).stdout)["diagnostics"]] == [(str(lib), 2)]
     assert b"p.vpl:3:1: error E035" in perun("check", "--for", "deploy", main).stderr
 
 
-def test_files_that_cannot_be_imported_are_named_with_the_reason(tmp_path):
+def test_failed_imports_report_the_file_and_the_reason(tmp_path):
     for n in range(10):
         (tmp_path / f"{n}.vpl").write_text(f'import "{n + 1}.vpl"\nlet a{n} = 1\n')
     (tmp_path / "10.vpl").write_text("")
     (tmp_path / "large.vpl").write_bytes(b"#" * 65537)
     assert perun("check", tmp_path / "2.vpl").returncode == 0
     done = perun("check", tmp_path / "1.vpl")
-    assert done.returncode == 1 and b"/9.vpl:1:1: error E093: cannot import `10.vpl`: imports are nested deeper than 8\n" in done.stderr, done
+    assert done.returncode == 1 and b"/9.vpl:1:1: error E093: cannot import `10.vpl`: imports are nested more than 8 levels deep\n" in done.stderr, done
     done = perun("check", "-", stdin=b'import "none.vpl"\nimport "/"\nimport "%s"\n' % bytes(tmp_path / "large.vpl"))
     reasons = [line.rsplit(b": ", 1)[1] for line in done.stderr.split(b"\n") if b"error E093" in line]
-    assert reasons == [b"No such file or directory", b"Is a directory", b"larger than 64 KiB"], done
+    assert reasons == [b"No such file or directory", b"Is a directory", b"the file is larger than 64 KiB"], done
 
 
-def test_check_reads_standard_input_and_counts_what_it_does_not_show():
+def test_check_reads_stdin_and_counts_omitted_diagnostics():
     done = perun("check", "-", stdin=b"let a = 1\nstream A = E.where(x == 1)\n")
     assert done.returncode == 0 and done.stdout == b"ok: 1 streams\nSyntax OK\nStatements: 2\n", done
     done = perun("check", "-", stdin=b"".join(b"let a%d = $ 1\n" % n for n in range(25)))
-    assert done.returncode == 1 and done.stderr.endswith(b"\n-: 5 more\n") and done.stderr.count(b"error E014") == 20, done
+    assert done.returncode == 1 and done.stderr.endswith(b"\n-: 5 more not shown\n") and done.stderr.count(b"error E014") == 20, done
 
 
 @pytest.mark.parametrize("use, codes", [("any", ["W032"]), ("simulate", ["W032"]), ("run", ["E032"]), ("deploy", ["E032"])])
-def test_check_judges_for_what_the_program_is_meant(tmp_path, use, codes):
+def test_check_severity_depends_on_the_intended_use(tmp_path, use, codes):
     path = tmp_path / "p.vpl"
     path.write_text('connector Old = kafka(x: 1)\nstream A = E.from(Old, topic: "x")\n')
     done = perun("check", "--for", use, "-o", "json", path)
@@ -143,13 +145,13 @@ def test_check_judges_for_what_the_program_is_meant(tmp_path, use, codes):
                                   ["run", "-c", "", "x"], ["simulate", "-p", "x"], ["simulate", "-e", "x"], ["simulate", "-p", "-", "-e", "-"],
                                   ["simulate", "-p", "x", "-e", "x", "y"], ["simulate", "-p", "x", "-e", "x", "--end", "never"],
                                   ["simulate", "-p", "x", "-e", "x", "--start", "noon"], ["simulate", "-p", "x", "-e", "x", "-w", "many"]])
-def test_wrong_usage_is_2(argv):
+def test_usage_error_exits_with_2(argv):
     done = perun(*argv)
     assert done.returncode == 2 and b"--help" in done.stderr, done
 
 
 @pytest.mark.parametrize("program", [b"let a = 1\0\nlet b = ", b"\0", b"\xff\xfe", b"let a = \"\0\"", b"\xef\xbb\xbflet a = 1", bytes(range(256)) * 16])
-def test_any_bytes_are_looked_at_to_their_end(tmp_path, program):
+def test_check_handles_arbitrary_bytes(tmp_path, program):
     path = tmp_path / "p.vpl"
     path.write_bytes(program)
     done = perun("check", "-o", "json", path)
@@ -158,7 +160,7 @@ def test_any_bytes_are_looked_at_to_their_end(tmp_path, program):
     assert perun("check", path).returncode == done.returncode
 
 
-def test_files_that_cannot_be_read_are_named(tmp_path):
+def test_unreadable_files_are_reported(tmp_path):
     for path in (tmp_path, tmp_path / "none"):
         for argv in (["check", path], ["run", "-f", path], ["simulate", "-p", path, "-e", "-"]):
             done = perun(*argv)
@@ -172,8 +174,8 @@ def test_files_that_cannot_be_read_are_named(tmp_path):
     assert done.returncode == 1 and b"/dev/zero: larger than 64 MiB" in done.stderr, done
 
 
-# ---- simulate: inputs --------------------------------------------------------------------------------------------------------------------
-def test_a_pipe_and_a_file_of_either_form_give_the_same(tmp_path):
+# perun simulate: input handling
+def test_pipes_and_files_give_the_same_output_in_both_formats(tmp_path):
     lines = {"e.evt": b"# comment\n@1s E { x: 2 }\nE(3)\n\n// another\nBATCH 500\nE { x: 4 }\n",
              "e.jsonl": b'@1s {"event_type":"E","x":2}\n{"event_type":"E","field_0":3}\n{"event_type":"E","x":4}'}
     (tmp_path / "p.vpl").write_text("stream S = E.emit(x: x ?? field_0)\n")
@@ -187,8 +189,8 @@ def test_a_pipe_and_a_file_of_either_form_give_the_same(tmp_path):
             assert (summary(done)["events"], summary(done)["outputs"], summary(done)["rejected"], summary(done)["late"]) == (3, 3, 0, 0)
 
 
-def test_lines_may_end_anywhere_in_what_is_read_at_once(tmp_path):
-    """Lines of every length around the size of a block, the last one without an end."""
+def test_lines_may_cross_read_buffer_boundaries(tmp_path):
+    """Uses line lengths around the read buffer size. The last line has no newline."""
     sizes = [40, 262144 - 40, 262143, 262144, 262145, 524288, 1, 1048576, 100]
     lines = [b'{"type":"E","x":2,"pad":"%s"}' % (b"x" * size) for size in sizes]
     done = simulate(tmp_path, b"\n".join(lines))
@@ -197,15 +199,15 @@ def test_lines_may_end_anywhere_in_what_is_read_at_once(tmp_path):
     assert (summary(done)["events"], summary(done)["rejected"]) == (len(lines), len(lines) - len(accepted))
 
 
-def test_a_line_without_end_is_one_rejected_event_and_the_next_is_read(tmp_path):
+def test_oversized_line_is_rejected_and_reading_continues(tmp_path):
     done = simulate(tmp_path, event(2) + b"x" * (20 << 20) + b"\n" + event(3) + b"y" * (9 << 20), "-v")
     assert done.returncode == 0 and done.stdout == event(2) + event(3), summary(done)
     assert done.stderr.count(b": rejected: too large\n") == 2 and summary(done)["events"] == 4
 
 
-def test_bytes_that_are_no_text_are_rejected_one_by_one(tmp_path):
-    bad = [(b'{"type":"E","x":"\0"}', "no JSON at byte 18"), (b"\0", "no JSON at byte 1"), (b'{"type":"E","x":"\xff"}', "no UTF-8"), (b"[2]", "not an object"),
-           (b'{"x":' + b"[" * 64 + b"]" * 64 + b"}", "nested too deep"), (b"{", "no JSON at byte 2")]
+def test_malformed_events_are_rejected_individually(tmp_path):
+    bad = [(b'{"type":"E","x":"\0"}', "invalid JSON at byte 18"), (b"\0", "invalid JSON at byte 1"), (b'{"type":"E","x":"\xff"}', "invalid UTF-8"), (b"[2]", "not a JSON object"),
+           (b'{"x":' + b"[" * 64 + b"]" * 64 + b"}", "nested too deeply"), (b"{", "invalid JSON at byte 2")]
     done = simulate(tmp_path, b"".join(line + b"\n" + event(2) for line, _ in bad), "-v")
     assert done.returncode == 0 and done.stdout == event(2) * len(bad), done
     fates = [line.split(": ", 1)[1] for line in done.stderr.decode().split("\n") if line.startswith("event ")]
@@ -213,15 +215,15 @@ def test_bytes_that_are_no_text_are_rejected_one_by_one(tmp_path):
     assert summary(done)["rejected"] == len(bad)
 
 
-def test_a_line_that_is_no_line_fails_and_the_rest_is_run(tmp_path):
+def test_invalid_line_fails_the_run_but_other_lines_are_processed(tmp_path):
     done = simulate(tmp_path, event(2) + b"@soon {}\n" + event(3) + b"BATCH x\n> {}\n")
     assert done.returncode == 1 and done.stdout == event(2) + event(3), done
     for line in (2, 4, 5):
         assert f"perun simulate: -:{line}: expected".encode() in done.stderr, done
 
 
-# ---- simulate: options ---------------------------------------------------------------------------------------------------------------
-def test_the_order_of_outputs_depends_on_no_option(tmp_path):
+# perun simulate: options
+def test_options_do_not_affect_output_order(tmp_path):
     events = b"".join(event(n % 5) for n in range(500))
     wanted = b"".join(event(n % 5) for n in range(500) if n % 5 > 1)
     for flags in ([], ["--immediate"], ["--preload"], ["--workers", "8"], ["-w", "3", "--partition-by", "x"], ["--end", "flush"], ["--end", "drop"],
@@ -233,18 +235,19 @@ def test_the_order_of_outputs_depends_on_no_option(tmp_path):
     assert done.stdout.startswith(b"Events processed: 500\nOutput events emitted: 300\nEvent rate: ") and summary(done)["outputs"] == 300, done
 
 
-def test_topics_and_fates_are_shown_on_demand(tmp_path):
+def test_topics_and_outcomes_are_shown_on_request(tmp_path):
     program = 'connector Mq = mqtt(host: "x")\nstream A = E.from(Mq, topic: "in", dead_letter: "dead").to(Mq, topic: "out")\n'
     done = simulate(tmp_path, b">in " + event(1) + b">in " + event(2) + b">no " + event(3) + b">in oops\n", "--topic", "-v", program=program)
     assert done.returncode == 0, done
     assert done.stdout == b"out\t" + event(1) + b"out\t" + event(2) + b"dead\toops\n"
     quiet = simulate(tmp_path, b">in " + event(1) + b">no " + event(3) + b">in oops\n>no {}\n", program=program)
-    assert quiet.stderr.startswith(b"rejected: 1, first event 3: no JSON at byte 1; sent to dead (-v tells of each)\nnot taken: 2, first event 2: the program has no source with this topic (-v tells of each)\n"), quiet
-    assert b"program: 1 streams\nevent 1: out: out\nevent 2: out: out\nevent 3: not taken: the program has no source with this topic\nevent 4: rejected: no JSON at byte 1; sent to dead\n" in done.stderr
+    assert quiet.stderr.startswith(b"rejected: 1, first at event 3: invalid JSON at byte 1; sent to dead (use -v to list all)\nnot taken: 2, first at event 2: no source subscribes to this topic (use -v to list all)\n"), quiet
+    assert b"program: 1 streams\nevent 1: out: out\nevent 2: out: out\nevent 3: not taken: no source subscribes to this topic\nevent 4: rejected: invalid JSON at byte 1; sent to dead\n" in done.stderr
 
 
-def test_who_goes_on_from_the_state_forgets_the_same_for_want_of_memory(tmp_path):
-    """Each of 64 operators has 4 MiB. A long text that was there leaves room behind, which a copy of the state does not have."""
+def test_eviction_is_identical_after_restoring_a_snapshot(tmp_path):
+    """Each of the 64 operators may use 4 MiB. Replacing a long string leaves spare capacity that a restored snapshot
+    does not have, which must not affect eviction."""
     program = "for i in 1..=63:\n    stream X{i} = Never.distinct(x)\nstream S = E.partition_by(k).emit(k, n: len(prev(t)))\n"
     lengths = [(0, 2000, 900), (0, 2000, 900), (0, 2000, 300), (0, 2000, 300), (2000, 5000, 900), (0, 4000, 100)]
     events = b"".join(b'{"event_type":"E","k":%d,"t":"%s"}\n' % (k, b"a" * length) for first, end, length in lengths for k in range(first, end))
@@ -253,8 +256,8 @@ def test_who_goes_on_from_the_state_forgets_the_same_for_want_of_memory(tmp_path
     assert alone.stdout == moved.stdout
 
 
-def test_it_says_which_limits_were_reached(tmp_path):
-    """Also with -q."""
+def test_simulate_reports_reached_limits(tmp_path):
+    """Limits are also reported with -q."""
     program = """connector Mq = mqtt(host: "x")
 fn forever(x):
     while true: let y = x
@@ -266,14 +269,14 @@ stream Loop = E.where(ts == 7).emit(never: forever(ts)).to(Mq, topic: "loop/${ne
         done = simulate(tmp_path, events, *flags, program=program)
         assert done.returncode == 0, done.stderr
         assert done.stderr.decode().split("\nEvents processed: ")[0].split("\nsimulate: ")[0].split("\n") == [
-            "late: 1, first event 100006: the clock was past the time that it names (-v tells of each)",
-            "the program reached limits: stream=Loop evaluations=1 (too many steps, turns, calls or values: null, or left out)",
-            'the program reached limits: stream=C operator="1 window" forgotten=5 (more than the operator may keep: results may be wrong)',
-            "the program reached limits: outputs_without_topic=1 (a value in the topic was null or nested, or the topic is not valid: dropped)"], flags
+            "late: 1, first at event 100006: the clock had already passed the event's timestamp (use -v to list all)",
+            "the program reached limits: stream=Loop evaluations=1 (too many steps, iterations, calls or values, so the result was null or omitted)",
+            'the program reached limits: stream=C operator="1 window" forgotten=5 (entries were evicted at the operator\'s state limit, so results may be wrong)',
+            "the program reached limits: outputs_without_topic=1 (dropped because the topic was invalid or contained a null or nested value)"], flags
     assert b"reached limits" not in simulate(tmp_path, event(2)).stderr
 
 
-def test_simulate_names_fields_that_no_event_has(tmp_path):
+def test_simulate_warns_about_fields_that_no_event_contains(tmp_path):
     program = """connector Mq = mqtt(host: "x")
 stream Mean = E.from(Mq, topic: "in").partition_by(devcie).window(1h).aggregate(c: avg(celsius), n: count(unit))
 stream Warm = Mean.where(c > 20).emit(c, state: stat)
@@ -281,8 +284,8 @@ stream Pair = E as a -> E as b .within(1m).emit(first: a.celsius, second: b.celc
 """
     events = b'{"event_type":"E","device":1,"celsius":21,"text":"units"}\nE { device: 2, celsius: 22 }\n'
     told = simulate(tmp_path, events, program=program).stderr.decode()
-    assert set(re.search("no event has (.*): is it", told)[1].split(", ")) == {"`devcie`", "`unit`", "`stat`", "`celcius`"}
-    assert b"no event has" not in simulate(tmp_path, events + b'{"event_type":"E","devcie":1,"unit":1,"stat":1,"celcius":1}\n', program=program).stderr
+    assert set(re.search("no event contains (.*); check", told)[1].split(", ")) == {"`devcie`", "`unit`", "`stat`", "`celcius`"}
+    assert b"no event contains" not in simulate(tmp_path, events + b'{"event_type":"E","devcie":1,"unit":1,"stat":1,"celcius":1}\n', program=program).stderr
 
 
 def test_the_clock_is_virtual(tmp_path):
@@ -295,9 +298,9 @@ def test_the_clock_is_virtual(tmp_path):
     assert done.stdout == b"".join(stamp % (t, t) for t in [b"1970-01-01T00:00:0%s00Z" % s for s in (b"1.5", b"2.0", b"2.0", b"2.5", b"2.5")]), done
 
 
-# ---- simulate: pipes, terminals, signals -----------------------------------------------------------------------------------------------
+# perun simulate: pipes, terminals and signals
 class Running:
-    """A simulation that reads what the test writes, when it writes it."""
+    """A `perun simulate` process that reads events from a pipe as the test writes them."""
 
     def __init__(self, tmp_path, program=PROGRAM, flags=(), **streams):
         (tmp_path / "p.vpl").write_text(program)
@@ -309,12 +312,12 @@ class Running:
         self.child.stdin.flush()
 
     def end(self):
-        """Output, errors, exit code."""
+        """Closes the input, waits for the exit and returns (stdout, stderr, exit code)."""
         stdout, stderr = self.child.communicate(timeout=60)
         return stdout or b"", stderr or b"", self.child.returncode
 
 
-def test_outputs_come_while_the_input_goes_on(tmp_path):
+def test_outputs_are_flushed_before_the_input_ends(tmp_path):
     running = Running(tmp_path)
     for x in (2, 3, 4):
         running.write(event(1) + event(x))
@@ -324,13 +327,13 @@ def test_outputs_come_while_the_input_goes_on(tmp_path):
 
 
 def memory(process, what):
-    """KB: VmRSS is what it has, VmHWM the most that it had."""
+    """Returns a field of /proc/PID/status in KiB, such as VmRSS (current memory) or VmHWM (peak memory)."""
     with open(f"/proc/{process.pid}/status", encoding="utf-8") as file:
         return next(int(line.split()[1]) for line in file if line.startswith(what + ":"))
 
 
-def test_memory_is_given_back_in_whatever_order_partitions_end(tmp_path):
-    """Pieces that go last lie on all pages."""
+def test_memory_is_released_when_partitions_expire_in_random_order(tmp_path):
+    """With a random order, the longest-lived allocations are spread over all pages."""
     keys = list(range(100_000))
     running = Running(tmp_path, "stream W = E.partition_by(x).debounce(1m).where(x < 0)\nstream Now = E.where(x == -2)\n")
     running.write(b"@0s " + event(-2))
@@ -339,27 +342,28 @@ def test_memory_is_given_back_in_whatever_order_partitions_end(tmp_path):
     running.write(b"".join(event(x) for x in keys))
     random.Random(1).shuffle(keys)
     running.write(b"".join(b"@%dms " % (1 + at // 10) + event(x) for at, x in enumerate(keys)) + b"@59s " + event(-1) + b"@80s " + event(-2))
-    assert all(b"-2" in running.child.stdout.readline() for _ in range(2))    # one that was held, and the last
+    # The first debounced event and the final event both have x = -2.
+    assert all(b"-2" in running.child.stdout.readline() for _ in range(2))
     grown, left = memory(running.child, "VmHWM") - before, memory(running.child, "VmRSS") - before
     running.end()
     assert grown > 100 * len(keys) / 1024 and left < grown / 2, (grown, left)
 
 
-def test_the_memory_of_partitions_that_are_gone_is_given_back(tmp_path):
+def test_memory_of_expired_partitions_is_released(tmp_path):
     keys = 100_000
     running = Running(tmp_path, "stream W = E.partition_by(x).window(1m).aggregate(x, n: count()).where(x >= %d)\n" % (keys - 1))
     running.write(b"@0s " + event(keys) + b"@61s " + event(-1))
     assert b'"x":%d,' % keys in running.child.stdout.readline()
     before = memory(running.child, "VmRSS")
     running.write(b"@61s " + b"".join(event(x) for x in range(keys)) + b"@122s " + event(-1))
-    assert b'"x":%d,' % (keys - 1) in running.child.stdout.readline()         # the last one
+    assert b'"x":%d,' % (keys - 1) in running.child.stdout.readline()  # Wait for the result of the last partition.
     grown, left = memory(running.child, "VmHWM") - before, memory(running.child, "VmRSS") - before
     running.end()
     assert grown > 100 * keys / 1024 and left < grown / 4, (grown, left)
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_ends_the_input_and_the_summary_is_still_last(tmp_path, number):
+def test_signal_stops_simulate_and_the_summary_is_printed_last(tmp_path, number):
     running = Running(tmp_path)
     running.write(event(2))
     assert running.child.stdout.readline() == event(2)
@@ -369,7 +373,7 @@ def test_a_signal_ends_the_input_and_the_summary_is_still_last(tmp_path, number)
     assert code == 1 and INTERRUPTED in lines and lines[-1].startswith("simulate: events=1 outputs=1 "), lines
 
 
-def test_a_signal_in_the_midst_of_a_long_file_ends_it(tmp_path):
+def test_signal_interrupts_a_long_input_file(tmp_path):
     (tmp_path / "events").write_bytes(event(1) * 2_000_000)
     (tmp_path / "p.vpl").write_text(SLOW)
     child = subprocess.Popen([binary(), "simulate", "-p", str(tmp_path / "p.vpl"), "-e", str(tmp_path / "events")], env={}, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
@@ -401,7 +405,7 @@ def test_outputs_that_cannot_be_written_are_an_error(tmp_path):
 
 
 class Terminal:
-    """A pseudo terminal and everything that was written to it."""
+    """A pseudo-terminal that records all output."""
 
     def __init__(self):
         self.master, self.slave = pty.openpty()
@@ -414,7 +418,7 @@ class Terminal:
             while data := os.read(self.master, 65536):
                 self.seen += data
         except OSError as error:
-            assert error.errno == errno.EIO                  # the other side is closed
+            assert error.errno == errno.EIO  # The slave side was closed.
 
     def close(self):
         os.close(self.slave)
@@ -423,14 +427,14 @@ class Terminal:
         return self.seen
 
 
-def test_a_long_input_shows_a_bar_on_a_terminal_and_takes_it_away(tmp_path):
+def test_progress_is_shown_on_a_terminal_and_cleared_at_the_end(tmp_path):
     terminal = Terminal()
     running = Running(tmp_path, flags=["-q"], stderr=terminal.slave)
 
     def is_shown():
         running.write(event(1) * 2048)
         return b" events, " in terminal.seen
-    wait_until(is_shown, 60, "the count of events")
+    wait_until(is_shown, 60, "the event counter")
     stdout, _, code = running.end()
     seen = terminal.close()
     assert code == 0 and stdout.startswith(b"Events processed: ")
@@ -438,13 +442,13 @@ def test_a_long_input_shows_a_bar_on_a_terminal_and_takes_it_away(tmp_path):
     assert seen.strip().split(b"\r\x1b[K")[-1].startswith(b"simulate: events="), seen
 
 
-def test_of_a_file_the_bar_shows_how_much_is_done(tmp_path):
+def test_progress_bar_shows_a_percentage_for_files(tmp_path):
     (tmp_path / "p.vpl").write_text(SLOW)
     (tmp_path / "events").write_bytes(event(1) * 40_000)
     terminal = Terminal()
     child = subprocess.Popen([binary(), "simulate", "-p", str(tmp_path / "p.vpl"), "-e", str(tmp_path / "events")], env={}, stdin=subprocess.DEVNULL,
                              stdout=subprocess.DEVNULL, stderr=terminal.slave)
-    wait_until(lambda: b"=" in terminal.seen and b"%  " in terminal.seen, 60, "the bar")
+    wait_until(lambda: b"=" in terminal.seen and b"%  " in terminal.seen, 60, "the progress bar")
     child.send_signal(signal.SIGINT)
     assert child.wait(60) == 1
     seen = terminal.close()
@@ -452,7 +456,7 @@ def test_of_a_file_the_bar_shows_how_much_is_done(tmp_path):
     assert percents == sorted(percents) and 0 <= percents[0] and percents[-1] <= 100, percents
 
 
-def test_there_is_no_bar_without_a_terminal_nor_between_outputs_on_one(tmp_path):
+def test_progress_is_hidden_without_a_terminal_or_when_outputs_go_to_it(tmp_path):
     (tmp_path / "events").write_bytes(event(1) * 2000)
     (tmp_path / "p.vpl").write_text(SLOW)
     argv = [binary(), "simulate", "-p", str(tmp_path / "p.vpl"), "-e", str(tmp_path / "events")]
@@ -463,7 +467,7 @@ def test_there_is_no_bar_without_a_terminal_nor_between_outputs_on_one(tmp_path)
     assert b"\x1b" not in terminal.close()
 
 
-def test_a_reason_does_not_write_to_the_terminal_what_an_event_says(tmp_path):
+def test_explanations_escape_control_characters_from_events(tmp_path):
     (tmp_path / "p.vpl").write_text("stream S = E.where(c > 80)\n")
     events = '{"event_type":"E","c":"\u009b2J"}\n{"event_type":"\u009b2J"}\n'
     for flags, count in (["--why"], 2), ([], 1):
@@ -471,9 +475,9 @@ def test_a_reason_does_not_write_to_the_terminal_what_an_event_says(tmp_path):
         assert said.count(rb"\u009b2J") == count and b"\xc2\x9b" not in said, said
 
 
-# ---- run -------------------------------------------------------------------------------------------------------------------------------
+# perun run
 class Listener:
-    """A client of the broker that keeps what comes on some topics."""
+    """An MQTT client that records the messages on the given topics."""
 
     def __init__(self, broker, topics):
         self.got, ready = [], threading.Event()
@@ -506,8 +510,8 @@ stream Low = Reading.where(value < 0).print("cold", value).to(Mq, topic: "low", 
 """
 
 
-def test_run_says_which_limits_were_reached(tmp_path, broker):
-    """One stream that runs away takes nothing from the others, and a line says so."""
+def test_run_logs_reached_limits(tmp_path, broker):
+    """A stream that exceeds the step limit is logged and does not affect other streams."""
     broker.start()
     program = RUN.splitlines()[0].replace("PORT", str(broker.port)) + """
 fn forever(x):
@@ -522,7 +526,7 @@ stream Next = E.emit(x: x).to(Mq, topic: "next")
     running = Process("run", [binary(), "run", "-f", str(tmp_path / "p.vpl")], tmp_path).start()
     running.wait_line("running", 20)
     listener.client.publish("in/x", b'{"x":"a"}', qos=1).wait_for_publish(10)
-    assert "evaluations=1 outputs_without_topic=1 outputs_too_large=0" in running.wait_line("the program reached limits", 60)
+    assert "evaluations=1 outputs_without_topic=1 outputs_too_large=0" in running.wait_line("the program exceeded a runtime limit", 60)
     wait_until(lambda: [json.loads(payload)["x"] for topic, payload, *_ in listener.got if topic == "next"] == ["a"], 60, "the other stream's output")
     running.signal(signal.SIGINT)
     assert running.wait(20) == 0
@@ -566,7 +570,7 @@ stream S = E.from(Mq, topic: "in/+").to(Mq, topic: "set/${{topic(1)}}", payload:
     assert (tmp_path / "out.txt").read_bytes() == b"\n".join(expected) + b"\n"
 
 
-def test_run_says_which_events_came_late_and_takes_none_from_the_future(tmp_path, broker):
+def test_run_logs_late_events_and_rejects_future_events(tmp_path, broker):
     broker.start()
     (tmp_path / "p.vpl").write_text(RUN.splitlines()[0].replace("PORT", str(broker.port)) + """
 stream Next = E.from(Mq, topic: "in", time: ts, dead_letter: "dead").emit(x: x).to(Mq, topic: "next")
@@ -575,7 +579,8 @@ stream Next = E.from(Mq, topic: "in", time: ts, dead_letter: "dead").emit(x: x).
     running = Process("run", [binary(), "run", "-f", str(tmp_path / "p.vpl")], tmp_path).start()
     running.wait_line("running", 20)
     now_ms = int(time.time() * 1000)
-    for x, ahead_ms in ((1, 0), (2, 120_000), (3, 30_000), (4, 1_000), (5, 31_000)):       # 2 is beyond max_ahead, 4 comes late
+    # Event 2 exceeds max_ahead, and event 4 is late.
+    for x, ahead_ms in ((1, 0), (2, 120_000), (3, 30_000), (4, 1_000), (5, 31_000)):
         listener.client.publish("in", json.dumps({"x": x, "ts": now_ms + ahead_ms}), qos=1).wait_for_publish(10)
     wait_until(lambda: len(listener.got) == 4, 60, "three outputs and a dead letter")
     assert [json.loads(payload)["x"] for topic, payload, *_ in listener.got if topic == "next"] == [1, 3, 5]
@@ -585,8 +590,9 @@ stream Next = E.from(Mq, topic: "in", time: ts, dead_letter: "dead").emit(x: x).
     listener.close()
 
 
-def test_run_reads_ahead_among_many_partitions_and_counts_each_event_once(tmp_path, broker):
-    """Messages that come together are looked at twice then, also those that are no events."""
+def test_read_ahead_with_many_partitions_counts_each_event_once(tmp_path, broker):
+    """With many partitions, the engine scans each batch of messages twice to prefetch state. The batch here includes
+    invalid messages."""
     broker.start()
     (tmp_path / "p.vpl").write_text(RUN.splitlines()[0].replace("PORT", str(broker.port)) + """
 stream Again = E.from(Mq, topic: "in").partition_by(k).aggregate(k, n: count()).where(n > 1).to(Mq, topic: "again", qos: 1)
@@ -611,7 +617,7 @@ stream Again = E.from(Mq, topic: "in").partition_by(k).aggregate(k, n: count()).
     listener.close()
 
 
-def test_run_writes_to_files_below_its_folder_and_to_standard_output(tmp_path, broker):
+def test_run_writes_to_file_and_console_sinks(tmp_path, broker):
     broker.start()
     (tmp_path / "p.vpl").write_text(f"""connector Mq = mqtt(host: "127.0.0.1", port: {broker.port})
 connector File = file(path: "out.ndjson")
@@ -631,9 +637,9 @@ stream Hot = Reading.from(Mq, topic: "in").to(File).to(Con)
 
 
 @pytest.mark.parametrize("program", ['connector Con = console()\nstream Beat = timer(50ms).to(Con)', 'stream Beat = timer(50ms).print("beat")'])
-def test_run_has_timers_without_any_input(tmp_path, program):
+def test_run_fires_timers_without_input(tmp_path, program):
     running = Process("run", [binary(), "run", "-c", program], tmp_path).start()
-    wait_until(lambda: sum("Beat" in line for line in running.lines) >= 3, 20, "three events of the timer")
+    wait_until(lambda: sum("Beat" in line for line in running.lines) >= 3, 20, "three timer events")
     running.signal(signal.SIGINT)
     assert running.wait(20) == 0
 
@@ -668,13 +674,14 @@ def test_run_works_against_a_broker_without_any_cluster(tmp_path, broker, number
         assert json.loads(running.wait_line(f'"room":"{room}"')).keys() == {"event_type", "timestamp", "room"}
     assert "cold -1" in running.wait_line("print Low")
     listener.client.publish("in/x", b'{"value":\n 101 ,"s":"a \\n b"}', qos=1).wait_for_publish(10)
-    assert running.wait_line('"value":101') == '{"value":101,"s":"a \\n b"}'      # a line for each event, whatever its own lines
+    # Each event is printed on one line, even if its payload contains line breaks.
+    assert running.wait_line('"value":101') == '{"value":101,"s":"a \\n b"}'
     running.signal(number)
     assert running.wait(20) == 0
     listener.close()
 
 
-def test_run_waits_for_its_broker_and_finds_it_again(tmp_path, broker):
+def test_run_waits_for_the_broker_and_reconnects(tmp_path, broker):
     text = RUN.replace("PORT", str(broker.port))
     running = Process("run", [binary(), "run", "-c", text], tmp_path).start()
     running.wait_line("connect", 20)
@@ -694,7 +701,7 @@ def test_run_waits_for_its_broker_and_finds_it_again(tmp_path, broker):
     assert running.wait(20) == 0
 
 
-def test_run_ends_with_the_cause_when_its_broker_refuses_it(tmp_path):
+def test_run_exits_with_an_error_if_the_broker_denies_access(tmp_path):
     broker = Broker(tmp_path)
     broker.config.write_text(f"listener {broker.port} 127.0.0.1\nallow_anonymous false\nlog_dest stderr\n")
     broker.process.start()
@@ -705,7 +712,7 @@ def test_run_ends_with_the_cause_when_its_broker_refuses_it(tmp_path):
 
 
 @pytest.mark.parametrize("client", ["native", "paho"])
-def test_run_says_that_a_broker_has_no_qos_for_its_inputs(tmp_path, client):
+def test_run_logs_a_downgraded_subscription_qos(tmp_path, client):
     broker = Broker(tmp_path, extra="max_qos 0").start()
     text = f'connector Mq = mqtt(host: "127.0.0.1", port: {broker.port}, client: "{client}")\nstream S = E.from(Mq, topic: "in").where(value > 0)\n'
     running = Process("run", [binary(), "run", "-c", text], tmp_path).start()
@@ -716,7 +723,7 @@ def test_run_says_that_a_broker_has_no_qos_for_its_inputs(tmp_path, client):
 
 
 @pytest.mark.parametrize("version", ["5", "3.1.1"])
-def test_run_says_that_a_broker_has_no_qos_2_and_goes_on_with_1(tmp_path, version):
+def test_run_falls_back_from_qos_2_to_qos_1(tmp_path, version):
     broker = Broker(tmp_path, extra="max_qos 1").start()
     text = (f'connector Mq = mqtt(host: "127.0.0.1", port: {broker.port}, qos: 2, version: "{version}")\n'
             'stream S = E.from(Mq, topic: "in").where(value > 0).to(Mq, topic: "out")\n')
@@ -725,7 +732,7 @@ def test_run_says_that_a_broker_has_no_qos_2_and_goes_on_with_1(tmp_path, versio
     running.wait_line("state=running", 20)
     listener = Listener(broker, ["out"])
     listener.client.publish("in", b'{"value":1}', qos=1).wait_for_publish(10)
-    assert 'topic=out lack="QoS 2" remedy="allow it at the broker' in running.wait_line("output_reduced", 20)
+    assert 'topic=out lack="QoS 2" remedy="enable the feature at the broker' in running.wait_line("output_reduced", 20)
     wait_until(lambda: [topic for topic, *_ in listener.got] == ["out"], 20, "the output")
     running.signal(signal.SIGINT)
     assert running.wait(20) == 0
@@ -733,7 +740,7 @@ def test_run_says_that_a_broker_has_no_qos_2_and_goes_on_with_1(tmp_path, versio
     broker.stop()
 
 
-def test_run_says_which_outputs_could_not_be_written(tmp_path, broker):
+def test_run_logs_output_write_errors(tmp_path, broker):
     broker.start()
     text = f'connector Mq = mqtt(host: "127.0.0.1", port: {broker.port})\nstream S = E.from(Mq, topic: "in").where(value > 0)\n'
     running = Process("run", ["/bin/sh", "-c", 'exec "$0" run -c "$1" >/dev/full', binary(), text], tmp_path).start()
@@ -746,26 +753,27 @@ def test_run_says_which_outputs_could_not_be_written(tmp_path, broker):
     listener.close()
 
 
-def test_run_refuses_what_it_cannot_run(tmp_path):
+def test_run_rejects_invalid_programs_and_options(tmp_path):
     for text, code in [("stream = (", "E013"), ('connector C = kafka()\nstream A = E.from(C, topic: "x")\n', "E032"), ("let a = sqrt(0 - 1)\n", "E042")]:
         done = perun("run", "-c", text)
         assert done.returncode == 1 and code.encode() in done.stderr, done
     done = perun("run", "-c", PROGRAM)
-    assert done.returncode == 0 and b"nothing to wait for" in done.stdout, done
+    assert done.returncode == 0 and b"the program would receive no events" in done.stdout, done
     done = perun("run", "-c", PROGRAM, "--log-level", "loud")
-    assert (done.returncode, done.stdout) == (2, b"") and b"--log-level is error, warn, info or debug" in done.stderr, done
+    assert (done.returncode, done.stdout) == (2, b"") and b"--log-level must be error, warn, info or debug" in done.stderr, done
 
 
-def test_simulate_shows_the_first_lines_that_are_no_events_and_counts_the_others(tmp_path):
+def test_simulate_prints_the_first_invalid_lines_and_counts_the_rest(tmp_path):
     done = simulate(tmp_path, event(2) + b"@soon\n" * 300 + event(3))
     said = done.stderr.decode().split("\n")
     assert done.returncode == 1 and summary(done)["events"] == 2
     assert [line for line in said if line.startswith("perun simulate: -:")] == [
-        *[f"perun simulate: -:{n}: expected a duration such as @5s" for n in range(2, 22)], "perun simulate: -: 280 more lines are no events"]
+        *[f"perun simulate: -:{n}: expected a duration such as @5s" for n in range(2, 22)], "perun simulate: -: 280 more lines are not valid events"]
 
 
-def test_simulate_says_why_nothing_comes_out(tmp_path):
-    """The first part that is not true, as it was written, with what it read; and no result changes for it."""
+def test_simulate_why_explains_filtered_events(tmp_path):
+    """The explanation quotes the first failing part of the condition with its values. --why must not change the
+    outputs."""
     program = """
 stream Hot = Oven.where(celsius > 80 and (state != "off" or
     id == 3) and hall.nr is null)
@@ -775,11 +783,11 @@ stream Once = Oven.limit(1)
     events = b'Oven { celsius: 72 }\nOven { celsius: 85, state: "off", id: 4 }\nOven { celsius: 85, hall: { nr: "' + b"x" * 99 + b'" } }\nOther {}\n'
     done = simulate(tmp_path, events, "--why", program=program)
     assert [line for line in done.stderr.decode().splitlines() if line.startswith("event ")] == [
-        "event 1: out: Once; Hot: celsius > 80 is false (celsius = 72); Mean: window waits for more",
+        "event 1: out: Once; Hot: celsius > 80 is false (celsius = 72); Mean: window is waiting for more events",
         'event 2: no: Hot: (state != "off" or id == 3) is false (state = "off", id = 4); Mean: c > 90 is false (c = 78.5); '
-        "Once: kept back by `limit`",
-        'event 3: held: Hot: hall.nr is null is false (hall.nr = "' + "x" * 59 + "...); Mean: window waits for more; Once: kept back by `limit`",
-        "event 4: not taken: its type is Other, no stream names it"]
+        "Once: dropped by `limit`",
+        'event 3: held: Hot: hall.nr is null is false (hall.nr = "' + "x" * 59 + "...); Mean: window is waiting for more events; Once: dropped by `limit`",
+        "event 4: not taken: no stream reads event type Other"]
     assert done.stdout == simulate(tmp_path, events, program=program).stdout
 
 
@@ -791,17 +799,17 @@ stream Once = Oven.limit(1)
     ("Oven.lookup(Limit, id).where(c > Limit.most)", "Limit { id: 1, most: 80 }\nOven { id: 1, c: 72 }", "c > Limit.most is false (c = 72, Limit.most = 80)"),
     ("Oven.lookup(Limit, id).where(Limit is null)", "Limit { id: 1 }\nOven { id: 1 }", "Limit is null is false"),
 ], ids=["merge", "prev", "no-prev", "lookup", "row"])
-def test_a_reason_shows_all_that_its_condition_read(tmp_path, program, events, reasons):
+def test_explanation_shows_all_values_of_the_condition(tmp_path, program, events, reasons):
     done = simulate(tmp_path, events.encode() + b"\n", "--why", program=f"stream S = {program}\n")
     assert [line for line in done.stderr.decode().splitlines() if line.startswith("event ")][-1].split(": ", 1)[1] == f"no: {reasons}", done
 
 
-# ---- test ------------------------------------------------------------------------------------------------------------------------------
+# perun test
 HOT = 'stream Hot = Reading.from(plant, topic: "in/+").where(celsius > 80).to(plant, topic: "alerts/hot")\n'
 
 
 def rules(tmp_path, **files):
-    """NAME__ENDING is NAME.ENDING, in a folder of its own below another one."""
+    """Creates files in rules/ovens and returns that directory. In the keyword names, "__" stands for a dot."""
     folder = tmp_path / "rules/ovens"
     folder.mkdir(parents=True)
     for name, text in files.items():
@@ -814,10 +822,10 @@ def run_tests(folder, *argv):
     return done.returncode, done.stdout, done.stderr
 
 
-def test_tests_of_programs_pass_until_something_else_comes_out(tmp_path):
+def test_rule_tests_pass_until_the_output_changes(tmp_path):
     folder = rules(tmp_path, hot__vpl=HOT, hot__evt='>in/1 {"celsius":81}\n>in/1 {"celsius":82}\n>in/1 {"celsius":9}\n', hot__night__evt=">in/1 {}\n", other__vpl=PROGRAM)
-    missing = "  ovens/hot.night.out is missing: --update writes what comes out\n", "  ovens/hot.out is missing: --update writes what comes out\n"
-    rest = "ok   ovens/other.vpl (compiles; no events beside it)\n"
+    missing = "  ovens/hot.night.out is missing; use --update to create it from the actual output\n", "  ovens/hot.out is missing; use --update to create it from the actual output\n"
+    rest = "ok   ovens/other.vpl (compiled only, no events file)\n"
     code, output, _ = run_tests(tmp_path / "rules")
     assert (code, output) == (1, f"FAIL ovens/hot.evt\n{missing[1]}FAIL ovens/hot.night.evt\n{missing[0]}{rest}1 passed, 2 failed\n"), output
     assert run_tests(folder, "-u", "hot.vpl")[0] == 0
@@ -826,25 +834,25 @@ def test_tests_of_programs_pass_until_something_else_comes_out(tmp_path):
         0, f"ok   rules/ovens/hot.evt\nok   rules/ovens/hot.night.evt\n{rest.replace('ovens', 'rules/ovens')}3 passed, 0 failed\n", "")
     (folder / "hot.vpl").write_text(HOT.replace("80", "81"))
     code, output, _ = run_tests(folder, "hot.evt")
-    assert code == 1 and output.startswith('FAIL hot.evt\n  hot.out:1: something else comes out (- expected, + got)\n  - alerts/hot\t{"celsius":81}\n'), output
+    assert code == 1 and output.startswith('FAIL hot.evt\n  hot.out:1: output differs (- expected, + actual)\n  - alerts/hot\t{"celsius":81}\n'), output
     assert output.endswith("\n0 passed, 1 failed\n")
 
 
-def test_tests_have_flags_and_results_for_machines(tmp_path):
-    """What events say is never markup."""
+def test_rule_tests_support_flags_and_junit_output(tmp_path):
+    """Event data must be escaped in the XML report."""
     folder = rules(tmp_path, clock__vpl="stream A = E.emit(at: now(), x)\n", bad__vpl="stream A = E.whree(x > 1)\n",
                    clock__evt='# simulate: --start 2026-03-02T06:00:00Z\nE { x: "<script>]]>&" }\n', clock__out="-\tnothing\n")
     code, output, _ = run_tests(folder, "--junit", "results.xml")
-    assert code == 1 and "bad.vpl:1:14: error E021: no operator `whree`" in output and '"at":"2026-03-02T06:00:00.000Z"' in output, output
+    assert code == 1 and "bad.vpl:1:14: error E021: unknown operator `whree`" in output and '"at":"2026-03-02T06:00:00.000Z"' in output, output
     suite = xml.etree.ElementTree.parse(folder / "results.xml").getroot()
     assert (suite.get("tests"), suite.get("failures")) == ("2", "2")
     assert [(case.get("classname"), case.get("name")) for case in suite] == [("bad.vpl", "bad.vpl"), ("clock.vpl", "clock.evt")]
     assert "<script>]]>&" in suite[1].find("failure").text
 
 
-def test_what_has_no_test_is_said(tmp_path):
+def test_missing_or_invalid_test_files_are_reported(tmp_path):
     folder = rules(tmp_path, notes__txt="", lonely__evt="")
-    assert run_tests(folder) == (1, "", "perun test: there is no program (*.vpl)\n")
-    for name, why in [("gone.vpl", "No such file or directory"), ("notes.txt", "name programs"), ("lonely.evt", "name programs")]:
+    assert run_tests(folder) == (1, "", "perun test: no programs (*.vpl) found\n")
+    for name, why in [("gone.vpl", "No such file or directory"), ("notes.txt", "expected a .vpl file"), ("lonely.evt", "expected a .vpl file")]:
         code, output, said = run_tests(folder, name)
         assert (code, output) == (1, "") and f"perun test: {name}: {why}" in said, said

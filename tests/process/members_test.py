@@ -1,4 +1,4 @@
-"""Groups that grow, shrink, move and lose disks, on real processes."""
+"""Tests Raft membership changes, address changes and recovery from disk loss with real coordinators."""
 import shutil
 import subprocess
 
@@ -10,7 +10,7 @@ SPEC = {"connector_type": "mqtt", "params": {"host": "h"}}
 
 
 def write(cluster, name):
-    """Through any coordinator that takes it: the key makes repeating harmless."""
+    """Creates a connector through any running coordinator. The idempotency key makes retries safe."""
     def is_written():
         return any(c.api.post("connectors", {"name": name, **SPEC}, headers={"idempotency-key": name}).status in (200, 201) for c in cluster.alive())
     wait_until(is_written, 30, f"connector {name} to be written")
@@ -32,8 +32,8 @@ def joining(cluster, number, *flags):
     return coordinator
 
 
-def test_one_coordinator_becomes_three_and_two_while_it_is_written_to():
-    """Its worker knows only the first of them by a flag."""
+def test_cluster_grows_and_shrinks_during_writes():
+    """The worker is configured with only the first coordinator and must discover the others."""
     with Cluster(coordinators=1, workers=1, broker=False) as cluster:
         first = cluster.coordinators[0]
         written = set()
@@ -44,20 +44,20 @@ def test_one_coordinator_becomes_three_and_two_while_it_is_written_to():
                 write(cluster, f"c{number}{n}")
             wait_until(lambda: voters(first) == set(range(1, number + 1)), 30, f"{number} voters")
         for coordinator in cluster.coordinators:
-            wait_until(lambda c=coordinator: names(c) == written, 30, f"everything on {coordinator.name}")
+            wait_until(lambda c=coordinator: names(c) == written, 30, f"all writes on {coordinator.name}")
         done = subprocess.run([binary(), "members", "remove", "1", "--server", first.url], capture_output=True, text=True)
         assert done.returncode == 0 and "removed" in done.stdout, done
         rest = cluster.coordinators[1:]
         wait_until(lambda: all(voters(c) == {2, 3} for c in rest), 30, "two voters")
-        first.process.wait_line("peer_refuses another coordinator does not talk to this one", 30)
+        first.process.wait_line("peer_refuses another coordinator rejected the connection", 30)
         first.kill()
         write(cluster, "after")
         lines = cluster.workers[0].process.lines
-        wait_until(lambda: any("agent_identified" in line and c.url in line for line in lines for c in rest), 30, "the worker to find another one")
+        wait_until(lambda: any("agent_identified" in line and c.url in line for line in lines for c in rest), 30, "the worker to connect to another coordinator")
         assert all(wait_until(lambda c=c: names(c) == written | {"after"}, 30, "the last write") for c in rest)
 
 
-def test_a_member_is_added_by_command_and_refused_if_the_number_is_taken():
+def test_members_add_works_and_rejects_a_duplicate_node_id():
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
         fourth = joining(cluster, 4, "--raft-join")
         fourth.start()
@@ -70,11 +70,11 @@ def test_a_member_is_added_by_command_and_refused_if_the_number_is_taken():
         assert leader.api.delete("members/9").status == 404
         to = next(c for c in cluster.coordinators[:3] if c is not leader)
         done = subprocess.run([binary(), "leader", "transfer", str(to.id), "--server", leader.url], capture_output=True, text=True)
-        assert (done.returncode, done.stdout) == (0, f"member {to.id} leads\n"), done
-        wait_until(lambda: cluster.leader() is to, 30, f"{to.id} to lead")
+        assert (done.returncode, done.stdout) == (0, f"member {to.id} is now the leader\n"), done
+        wait_until(lambda: cluster.leader() is to, 30, f"coordinator {to.id} to become the leader")
 
 
-def test_a_spare_has_everything_and_votes_when_it_is_promoted():
+def test_spare_replicates_the_log_and_votes_after_promotion():
     with Cluster(coordinators=1, workers=0, broker=False) as cluster:
         first, spare = cluster.coordinators[0], joining(cluster, 2, "--raft-join")
         spare.start()
@@ -82,13 +82,14 @@ def test_a_spare_has_everything_and_votes_when_it_is_promoted():
         assert added.returncode == 0 and "when it is promoted" in added.stdout, added
         write(cluster, "copied")
         wait_until(lambda: names(spare) == {"copied"}, 30, "the write on the spare")
-        shown = wait_until(lambda: (m := first.api.get("members/2").json)["status"] == "HEALTHY" and m, 30, "a sound spare")
+        shown = wait_until(lambda: (m := first.api.get("members/2").json)["status"] == "HEALTHY" and m, 30, "the spare to be healthy")
         assert shown["role"] == "spare" and voters(first) == {1}
-        assert (spare.api.post("members", {"address": spare.url}).status, voters(first)) == (202, {1})         # as if its disk were new: no promotion
+        # Rejoining, as after a disk loss, must not promote the spare.
+        assert (spare.api.post("members", {"address": spare.url}).status, voters(first)) == (202, {1})
         spare.kill()
-        write(cluster, "without_it")     # nothing waits for a spare
+        write(cluster, "without_it")  # Commits do not wait for a spare.
         spare.start()
-        cluster.wait_leader()            # it is asked, and has to know who leads
+        cluster.wait_leader()  # The spare receives the next request and must be able to forward it to the leader.
         promoted = subprocess.run([binary(), "members", "promote", "2", "--server", spare.url], capture_output=True, text=True)
         assert promoted.returncode == 0, promoted
         wait_until(lambda: voters(first) == {1, 2} and names(spare) == {"copied", "without_it"}, 30, "two voters")
@@ -96,20 +97,21 @@ def test_a_spare_has_everything_and_votes_when_it_is_promoted():
         assert first.api.post("members/9/promote").status == 404
 
 
-def test_a_coordinator_that_has_lost_its_disk_comes_back_by_itself_and_so_does_each_other():
+def test_each_coordinator_rejoins_after_losing_its_disk():
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
         write(cluster, "kept")
-        for coordinator in cluster.coordinators:         # until the third one votes, the first two cannot do without each other
+        # The cluster cannot survive a failure until the third coordinator is a voter.
+        for coordinator in cluster.coordinators:
             wait_until(lambda c=coordinator: voters(c) == {1, 2, 3}, 30, f"three voters on {coordinator.name}")
         for coordinator in cluster.coordinators:
             coordinator.kill()
             shutil.rmtree(coordinator.data_dir)
             write(cluster, f"without_{coordinator.id}")
             coordinator.start()
-            wait_until(lambda c=coordinator: voters(c) == {1, 2, 3} and "kept" in names(c), 30, f"{coordinator.name} to be back")
+            wait_until(lambda c=coordinator: voters(c) == {1, 2, 3} and "kept" in names(c), 30, f"{coordinator.name} to rejoin")
 
 
-def test_the_first_one_comes_back_too_although_it_was_started_alone():
+def test_founding_coordinator_can_rejoin_after_losing_its_disk():
     with Cluster(coordinators=1, workers=0, broker=False) as cluster:
         first = cluster.coordinators[0]
         for number in (2, 3):
@@ -118,16 +120,16 @@ def test_the_first_one_comes_back_too_although_it_was_started_alone():
         write(cluster, "kept")
         first.kill()
         shutil.rmtree(first.data_dir)
-        first.start()                    # as it was once: alone
+        first.start()  # With its original flags, the coordinator forms a new single-node cluster.
         first.process.wait_line("start it with --join http://", 30)
         first.kill()
         shutil.rmtree(first.data_dir)
         first.flags += ["--join", cluster.coordinators[1].url]
         first.start()
-        wait_until(lambda: voters(first) == {1, 2, 3} and names(first) == {"kept"}, 30, "the first to be back")
+        wait_until(lambda: voters(first) == {1, 2, 3} and names(first) == {"kept"}, 30, "the first coordinator to rejoin")
 
 
-def test_all_coordinators_may_move_to_other_addresses():
+def test_all_coordinators_can_change_their_addresses():
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
         write(cluster, "kept")
         for coordinator in cluster.coordinators:
@@ -145,12 +147,12 @@ def test_all_coordinators_may_move_to_other_addresses():
         assert wait_until(lambda: all(names(c) == {"kept", "moved"} for c in cluster.coordinators), 30, "both writes")
 
 
-def test_a_list_of_peers_that_is_not_that_of_the_members_is_not_passed_over_in_silence():
+def test_mismatch_between_raft_peers_and_members_is_logged():
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
         first, urls = cluster.coordinators[0], cluster.peer_urls
         fourth = joining(cluster, 4)
-        for cluster.peer_urls, words in ((urls[:2], "coordinator 3 is a member and not in --raft-peers"),
-                                         ([*urls, fourth.url], "coordinator 4 of --raft-peers is no member yet")):
+        for cluster.peer_urls, words in ((urls[:2], "coordinator 3 is a member but is not in --raft-peers"),
+                                         ([*urls, fourth.url], "coordinator 4 is in --raft-peers but is not a member yet")):
             first.kill()
             first.start().process.wait_line(words, 30)
         assert sum("--raft-peers" in line for line in first.process.lines) == 2 and voters(first) == {1, 2, 3}
@@ -158,10 +160,10 @@ def test_a_list_of_peers_that_is_not_that_of_the_members_is_not_passed_over_in_s
             coordinator.kill()
             coordinator.start()
         fourth.start()
-        wait_until(lambda: voters(first) == {1, 2, 3, 4}, 30, "the fourth to vote")
+        wait_until(lambda: voters(first) == {1, 2, 3, 4}, 30, "coordinator 4 to become a voter")
 
 
-def test_who_makes_the_secret_says_the_command_that_joins_it(tmp_path):
+def test_coordinator_that_generates_the_secret_logs_a_working_join_command(tmp_path):
     with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=["--cluster-secret-file", tmp_path / "secret"]) as cluster:
         first = cluster.coordinators[0]
         command = first.process.wait_line("secret_made", 30).split('"')[1].split()
@@ -171,7 +173,7 @@ def test_who_makes_the_secret_says_the_command_that_joins_it(tmp_path):
         assert not any("secret_made" in line for line in second.process.lines)
 
 
-def test_one_of_three_goes_on_alone_when_a_person_says_so():
+def test_recover_turns_a_survivor_into_a_single_node_cluster():
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
         write(cluster, "kept")
         wait_until(lambda: all(names(c) == {"kept"} for c in cluster.coordinators), 30, "the write")
@@ -182,14 +184,14 @@ def test_one_of_three_goes_on_alone_when_a_person_says_so():
         asked = subprocess.run(command, capture_output=True, text=True)
         assert asked.returncode == 2 and "--accept-loss" in asked.stdout, asked
         done = subprocess.run([*command, "--accept-loss"], capture_output=True, text=True)
-        assert done.returncode == 0 and "group of its own" in done.stdout, done
+        assert done.returncode == 0 and "now forms a single-node cluster" in done.stdout, done
         again = subprocess.run([*command, "--accept-loss"], capture_output=True, text=True)
         assert again.returncode == 0, again
         left.start()
         cluster.wait_leader()
         assert names(left) == {"kept"}
-        gone[0].start()                  # not empty: it belongs to the group of before
-        gone[0].process.wait_line("belongs to another group", 30)
+        gone[0].start()  # This coordinator still has the data directory of the old cluster.
+        gone[0].process.wait_line("belongs to another cluster", 30)
         gone[0].kill()
         for coordinator in gone:
             shutil.rmtree(coordinator.data_dir)

@@ -1,4 +1,5 @@
-"""Planned moves under load: prepared, handed over, switched. Nothing is lost and nothing is doubled; PERUN_MOVES sets how many (3)."""
+"""Tests that migrations under load neither lose nor duplicate events. PERUN_MOVES sets the number of migrations
+(default 3)."""
 import os
 import time
 
@@ -53,7 +54,8 @@ def move_under_load(cluster, move):
     for _ in range(MOVES):
         began = time.monotonic()
         undo = move(cluster)
-        sink.wait_distinct(sink.distinct() + RATE // 12)     # load between the moves, so that gaps do not run into each other
+        # Let events flow between migrations, so that their output gaps do not overlap.
+        sink.wait_distinct(sink.distinct() + RATE // 12)
         moments.append((began, time.monotonic()))
         undo()
     source.close()
@@ -62,21 +64,21 @@ def move_under_load(cluster, move):
     sink.close()
     result = compare(source, sink, pairs)
     gaps = sorted(gap_after(sink, "out/0", *moment) for moment in moments)
-    print(f"\n{move.__name__}: {MOVES} moves, {result['published']} events, lost {len(result['lost'])}, doubled {len(result['doubled'])}, "
+    print(f"\n{move.__name__}: {MOVES} moves, {result['published']} events, lost {len(result['lost'])}, duplicates {len(result['doubled'])}, "
           f"gap p50 {gaps[len(gaps) // 2] * 1000:.0f} ms, p99 {gaps[min(len(gaps) - 1, len(gaps) * 99 // 100)] * 1000:.0f} ms")
     assert result["lost"] == [] and result["doubled"] == [] and result["foreign"] == [], result
 
 
-def test_a_drain_loses_and_doubles_nothing(cluster):
+def test_drain_loses_and_duplicates_nothing(cluster):
     move_under_load(cluster, drain)
 
 
-def test_a_migration_loses_and_doubles_nothing(cluster):
+def test_migration_loses_and_duplicates_nothing(cluster):
     move_under_load(cluster, migrate)
 
 
-def test_a_worker_that_comes_back_gets_its_share_under_load():
-    """By itself, after a second here; nothing that is acknowledged is lost or doubled by it."""
+def test_pipelines_are_rebalanced_to_a_recovered_worker():
+    """Automatic rebalancing starts after one second and must not lose or duplicate events."""
     with Cluster(coordinators=3, workers=2, coordinator_flags=["--rebalance-after", "1"]) as cluster:
         pairs = deploy_filters(cluster, count=4)
         back = cluster.workers[1]
@@ -86,7 +88,7 @@ def test_a_worker_that_comes_back_gets_its_share_under_load():
         source = Source(cluster.broker.port, list(pairs)).start(RATE)
         back.start()
         even = sorted([("w1", "Running")] * 2 + [("w2", "Running")] * 2)
-        wait_until(lambda: sorted(cluster.placements().values()) == even, 60, "w2 to have its share")
+        wait_until(lambda: sorted(cluster.placements().values()) == even, 60, "two pipelines to move to w2")
         sink.wait_distinct(sink.distinct() + RATE // 4)
         source.close()
         sink.wait_distinct(sum(len(source.expected(topic)) for topic in pairs))

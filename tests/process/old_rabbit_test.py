@@ -1,5 +1,7 @@
-"""A scripted broker that is as RabbitMQ before 3.13: no MQTT 5, new packet ids on each connection, and it serves a connection before it has ended the one
-that had the session. The real one: brokers_test.py."""
+"""Tests against a scripted broker that behaves like RabbitMQ before 3.13.
+
+That version lacks MQTT 5, assigns new packet ids on each connection, and serves a new connection before it has closed
+the session's previous connection. other_brokers_test.py uses a real RabbitMQ."""
 import contextlib
 import json
 import queue
@@ -14,7 +16,7 @@ CONNECT, PUBLISH, SUBSCRIBE, PINGREQ, DISCONNECT = 1, 3, 8, 12, 14
 
 
 def packets(connection):
-    """Type and body of each; none of these has more than 127 bytes."""
+    """Yields (type, body) for each MQTT packet. Supports only bodies of up to 127 bytes."""
     stream = connection.makefile("rb")
     while head := stream.read(2):
         assert head[1] < 128
@@ -27,7 +29,8 @@ def publication(packet_id, n, is_repeated):
 
 
 class OldRabbit:
-    """`sessions`: what it sends on each connection of the pipeline, as (n, is_repeated)."""
+    """The scripted broker. Each entry of `sessions` lists the (n, is_repeated) messages to send on one connection of
+    the pipeline."""
 
     def __init__(self, *sessions):
         self.sessions, self.results, self.port = list(sessions), queue.Queue(), free_port()
@@ -43,7 +46,7 @@ class OldRabbit:
     def _connack(self, connection, body):
         if body[6] == 5:
             return b"\x20\2\0\1"
-        if body[7] & 2:                  # a clean session: of who only looks whether the broker is there
+        if body[7] & 2:  # A clean session identifies a reachability probe.
             return b"\x20\2\0\0"
         self.connection = connection
         return b"\x20\2\1\0" + b"".join(publication(at + 1, *message) for at, message in enumerate(self.sessions.pop(0)))
@@ -63,9 +66,9 @@ class OldRabbit:
                 elif kind == DISCONNECT:
                     return
 
-    def next_result(self, but=None):
+    def next_result(self, skip=None):
         result = self.results.get(timeout=PATIENCE_S)
-        return self.next_result(but) if result == but else result
+        return self.next_result(skip) if result == skip else result
 
 
 @contextlib.contextmanager
@@ -76,19 +79,19 @@ def pipeline_on(rabbit):
         yield rabbit, cluster
 
 
-def test_what_the_connection_before_had_not_acknowledged_comes_first():
+def test_unacknowledged_messages_of_the_previous_connection_are_processed_first():
     with pipeline_on(OldRabbit([(3, False), (4, False)], [(n, True) for n in (1, 2, 3, 4)])) as (rabbit, _):
         assert [rabbit.next_result(), rabbit.next_result()] == [(1, 2), (3, 4)]
 
 
-def test_an_event_that_equals_an_earlier_one_is_not_taken_for_its_repetition():
+def test_new_event_with_an_identical_payload_is_not_deduplicated():
     with pipeline_on(OldRabbit([], [(1, False), (2, False)], [(2, False)], [(2, True), (3, False), (4, False)])) as (rabbit, _):
         assert rabbit.next_result() == (1, 2)
         rabbit.connection.shutdown(socket.SHUT_RDWR)
-        assert rabbit.next_result(but=(1, 2)) == (2, 3)
+        assert rabbit.next_result(skip=(1, 2)) == (2, 3)
 
 
-def test_the_refusal_of_mqtt_5_is_no_failure_for_which_a_pipeline_would_be_moved():
+def test_fallback_from_mqtt_5_is_not_reported_as_a_connection_failure():
     with pipeline_on(OldRabbit([], [])) as (_, cluster):
         worker = cluster.workers[0].process
         worker.wait_line(" state=running ")

@@ -1,4 +1,5 @@
-"""`--kubernetes-account`: Kubernetes is one more witness that a worker is gone. Its API server is a small one that speaks the watch protocol over TLS."""
+"""Tests --kubernetes-account, which detects lost workers by watching their pods. Uses a fake Kubernetes API server over
+TLS."""
 import http.server
 import json
 import queue
@@ -13,7 +14,7 @@ from tests.harness.process import wait_until
 
 
 class ApiServer(http.server.ThreadingHTTPServer):
-    """Answers GET .../pods?watch=1 with what stands in `events`, one after the other, to who has the token."""
+    """Streams the queued `events` in response to an authorized GET .../pods?watch=1."""
     daemon_threads = True
 
     def __init__(self, folder):
@@ -27,7 +28,7 @@ class ApiServer(http.server.ThreadingHTTPServer):
         self.events = queue.Queue()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
-    def tell(self, kind, uid, phase, host):
+    def send_event(self, kind, uid, phase, host):
         self.events.put({"type": kind, "object": {"metadata": {"uid": uid}, "status": {"phase": phase, "podIP": host}}})
 
 
@@ -44,7 +45,7 @@ class Watch(http.server.BaseHTTPRequestHandler):
             if event is None:
                 break
             line = json.dumps(event).encode() + b"\n"
-            for part in (line[:20], line[20:]):            # events come in any pieces
+            for part in (line[:20], line[20:]):  # Split each event across two HTTP chunks.
                 self.wfile.write(b"%x\r\n%s\r\n" % (len(part), part))
         self.wfile.write(b"0\r\n\r\n")
 
@@ -61,32 +62,35 @@ def kubernetes(tmp_path):
     server.server_close()
 
 
-def test_a_worker_without_a_socket_is_lost_when_its_pod_has_ended(kubernetes, tmp_path):
+def test_rest_worker_is_lost_when_its_pod_terminates(kubernetes, tmp_path):
     (tmp_path / "token").write_text("bad\n")
     environment = {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": str(kubernetes.server_port)}
-    flags = ["--kubernetes-account", tmp_path, "--heartbeat-timeout", "3600"]          # nothing else tells
+    # Rule out detection by the heartbeat timeout.
+    flags = ["--kubernetes-account", tmp_path, "--heartbeat-timeout", "3600"]
     with Cluster(coordinators=1, workers=1, broker=False, env=environment, coordinator_flags=flags) as cluster:
         log, api = cluster.coordinators[0].process, cluster.api()
-        assert "let the service account watch pods" in log.wait_line(" pod_watch_failed ")
+        assert "grant the service account a Role that allows it to watch pods" in log.wait_line(" pod_watch_failed ")
         for number in (1, 2):
             worker = {"worker_id": f"rest-{number}", "address": f"http://10.0.0.{number}:9000", "api_key": "",
                       "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 9}}
             assert api.post("workers/register", worker).status == 201
-        (tmp_path / "token").write_text("good\n")          # Kubernetes replaces it now and then
-        kubernetes.tell("ADDED", "old", "Failed", "10.0.0.2")                # its address has long been another pod's
-        kubernetes.tell("DELETED", "old", "Failed", "10.0.0.2")
-        kubernetes.tell("ADDED", "connected", "Running", "127.0.0.1")
-        kubernetes.tell("DELETED", "connected", "Running", "127.0.0.1")      # its socket is open: that counts
-        kubernetes.tell("ADDED", "dead", "Running", "10.0.0.1")
+        (tmp_path / "token").write_text("good\n")  # Kubernetes rotates the token, so the coordinator must reread it.
+        # This pod failed long ago, and another pod now has its address.
+        kubernetes.send_event("ADDED", "old", "Failed", "10.0.0.2")
+        kubernetes.send_event("DELETED", "old", "Failed", "10.0.0.2")
+        kubernetes.send_event("ADDED", "connected", "Running", "127.0.0.1")
+        # This event must be ignored, because the worker's WebSocket is still open.
+        kubernetes.send_event("DELETED", "connected", "Running", "127.0.0.1")
+        kubernetes.send_event("ADDED", "dead", "Running", "10.0.0.1")
         log.wait_line(" pod_watch_works ")
-        kubernetes.events.put(None)                        # the answer ends, and the next one begins with what there is
-        kubernetes.tell("ADDED", "dead", "Running", "10.0.0.1")
-        kubernetes.tell("MODIFIED", "dead", "Failed", "10.0.0.1")
+        kubernetes.events.put(None)  # End the watch. The next watch starts by listing the existing pods.
+        kubernetes.send_event("ADDED", "dead", "Running", "10.0.0.1")
+        kubernetes.send_event("MODIFIED", "dead", "Failed", "10.0.0.1")
         assert "worker=rest-1" in log.wait_line(" worker_lost ")
-        wait_until(lambda: cluster.worker_states() == {"rest-1": "unhealthy", "rest-2": "ready", "w1": "ready"}, what="rest-1 alone to be lost")
+        wait_until(lambda: cluster.worker_states() == {"rest-1": "unhealthy", "rest-2": "ready", "w1": "ready"}, what="only rest-1 to be lost")
 
 
-def test_outside_of_kubernetes_it_says_so(tmp_path):
+def test_startup_fails_outside_kubernetes(tmp_path):
     cluster = Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=["--kubernetes-account", tmp_path])
     try:
         process = cluster.coordinators[0].start(wait=False).process

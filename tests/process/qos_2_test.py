@@ -1,4 +1,4 @@
-"""QoS 2, which the library speaks: every message once, and none lost when the pipeline moves or the broker restarts."""
+"""Tests QoS 2 with the Paho client, including a migration and a broker restart."""
 import re
 
 import pytest
@@ -8,7 +8,7 @@ from tests.harness.load import Sink, Source, compare
 from tests.harness.process import wait_until
 from tests.process.conftest import filter_program
 
-ROUND = 200                                                                      # half of them match
+ROUND = 200  # Events per round. Half of them pass the filter.
 
 
 def lines_from_perun(broker, pattern):
@@ -16,7 +16,7 @@ def lines_from_perun(broker, pattern):
 
 
 @pytest.mark.parametrize("version, inputs", [("5", 2), ("3.1.1", 1)])
-def test_both_directions_use_it_and_nothing_is_lost(version, inputs):
+def test_paho_uses_qos_2_and_loses_nothing(version, inputs):
     cluster = Cluster(coordinators=1, workers=2)
     with open(cluster.broker.config, "a", encoding="utf-8") as config:
         config.write("log_type all\n")
@@ -32,7 +32,7 @@ def test_both_directions_use_it_and_nothing_is_lost(version, inputs):
         result = compare(source, sink, {"in/0": "out/0"})
         assert result["received"] == result["expected"] == ROUND // 2 and not result["lost"] + result["doubled"], result
         sink.wait_acknowledged()
-        wait_until(lambda: lines_from_perun(cluster.broker, "Received SUBSCRIBE from test-sink") == 3, 20, "the log of the broker up to here")
+        wait_until(lambda: lines_from_perun(cluster.broker, "Received SUBSCRIBE from test-sink") == 3, 20, "the broker log to catch up")
         assert lines_from_perun(cluster.broker, rf"Sending PUBLISH to US \(d0, q{inputs}, ") == ROUND
         assert lines_from_perun(cluster.broker, r"Received PUBLISH from US \(d0, q2, ") == ROUND // 2
         source.publish(ROUND)

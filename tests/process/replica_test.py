@@ -1,4 +1,4 @@
-"""Replicas of one pipeline: each event is handled by exactly one of them, also while one of them dies."""
+"""Tests that exactly one replica of a pipeline handles each event, including during failover."""
 import json
 
 from tests.harness.cluster import Cluster
@@ -18,7 +18,7 @@ def deploy(cluster, **settings):
 
 
 def handled(cluster):
-    """instance -> (events in, filtered, out) over the workers that live."""
+    """Returns the event counters of each replica, summed over the running workers."""
     found = {}
     for worker in cluster.workers:
         if not worker.process.is_alive():
@@ -43,7 +43,7 @@ def run_through(cluster, count):
     assert (result["lost"], result["doubled"], result["received"]) == ([], [], count // 2)
 
 
-def test_without_a_key_the_broker_deals_the_events_out():
+def test_events_are_distributed_round_robin_without_a_partition_key():
     with Cluster(coordinators=1, workers=3) as cluster:
         placed = deploy(cluster, replicas=3)
         assert sorted(placed) == ["p#0", "p#1", "p#2"] and len(set(placed.values())) == 3
@@ -52,7 +52,7 @@ def test_without_a_key_the_broker_deals_the_events_out():
         assert [v["events_in_total"] for v in seen.values()] == [200, 200, 200]
 
 
-def test_with_a_key_each_replica_has_the_events_of_its_values_and_bad_input_counts_once():
+def test_events_are_partitioned_by_key_and_invalid_inputs_count_once():
     with Cluster(coordinators=1, workers=3) as cluster:
         deploy(cluster, replicas=3, partition_key="sensor")
         run_through(cluster, 600)
@@ -66,7 +66,7 @@ def test_with_a_key_each_replica_has_the_events_of_its_values_and_bad_input_coun
         assert all(v["events_out_total"] > 50 for v in seen.values())
 
 
-def test_an_injected_event_goes_to_the_replica_that_would_get_it_from_the_broker():
+def test_injected_event_goes_to_the_same_replica_as_an_mqtt_event():
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy(cluster, replicas=2, partition_key="k")
         sink = Sink(cluster.broker.port, ["out/0"])
@@ -77,12 +77,12 @@ def test_an_injected_event_goes_to_the_replica_that_would_get_it_from_the_broker
             event = {"event_type": "SensorReading", "seq": at, "temperature": 80.0, "k": value}
             source.client.publish("in/0", json.dumps(event), qos=1).wait_for_publish()
             assert sink.wait_distinct(at + 1)
-            after = wait_until(lambda: (h := handled(cluster)) and sum(v["events_out_total"] for v in h.values()) == 2 * at + 1 and h, 5, "the count")
+            after = wait_until(lambda: (h := handled(cluster)) and sum(v["events_out_total"] for v in h.values()) == 2 * at + 1 and h, 5, "the output to be counted")
             mine = next(name for name in after if after[name]["events_out_total"] > before[name]["events_out_total"])
             fields = {"temperature": 80.0, "k": value, "seq": 1000}
             answer = cluster.api().post("pipeline-groups/g/inject", {"event_type": "SensorReading", "fields": fields})
             assert answer.json["routed_to"] == mine, (value, mine, answer)
-            wait_until(lambda: sum(v["events_out_total"] for v in handled(cluster).values()) == 2 * at + 2, 5, "the injected one")
+            wait_until(lambda: sum(v["events_out_total"] for v in handled(cluster).values()) == 2 * at + 2, 5, "the output of the injected event")
         source.close()
         sink.close()
 
@@ -96,7 +96,7 @@ def lives_through_a_kill(**settings):
             assert sink.wait_distinct(sink.distinct() + 300)
             victim = cluster.worker(cluster.placements()[f"g/{instance}"][0])
             victim.kill()
-            wait_until(lambda: all(w and w != victim.id and s == "Running" for w, s in cluster.placements().values()), 15, "all elsewhere")
+            wait_until(lambda: all(w and w != victim.id and s == "Running" for w, s in cluster.placements().values()), 15, "all replicas to fail over")
             victim.start()
             cluster.wait_workers_ready()
         source.stop()
@@ -109,9 +109,9 @@ def lives_through_a_kill(**settings):
         assert (result["lost"], result["foreign"]) == ([], []) and len(result["doubled"]) <= WINDOW * len(placed)
 
 
-def test_a_replica_that_dies_continues_elsewhere_with_its_share_of_the_turns():
+def test_round_robin_replica_fails_over_without_loss():
     lives_through_a_kill(replicas=2)
 
 
-def test_a_replica_that_dies_continues_elsewhere_with_its_keys():
+def test_partitioned_replica_fails_over_without_loss():
     lives_through_a_kill(replicas=2, partition_key="sensor")

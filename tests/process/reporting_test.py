@@ -1,4 +1,5 @@
-"""What a run of the suites prints when something fails: the reason stands at its end, where a log that was cut still has it."""
+"""Tests the failure reports of the test runners. Reasons are repeated at the end of the output, so that a truncated log
+still contains them."""
 import os
 
 import tests.run as suites
@@ -12,14 +13,14 @@ REASON = "lost: 3 events, wanted <= 0, n 9"
 def failed_drill():
     drill = Drill({"id": "D-X01", "title": "Example"}, 2, 7, is_quick=True)
     drill.prove("kill", True)
-    drill.gate("slow_ms.max", 9, 1, "ms")                # shown only: quick
+    drill.gate("slow_ms.max", 9, 1, "ms")  # Quick runs show timing gates but do not enforce them.
     drill.gate("fine", 0, 0, "", is_exact=True)
     drill.gate("lost", 3, 0, "events", n=9, is_exact=True)
     drill.note("lost (topic, seq): [(1, 5)]\nnear: a kill")
     return drill
 
 
-def test_a_drill_names_its_missed_gates_first_and_last(capsys):
+def test_drill_prints_failed_gates_first_and_last(capsys):
     drill = failed_drill()
     report.print_drill(drill)
     lines = capsys.readouterr().out.splitlines()
@@ -30,7 +31,7 @@ def test_a_drill_names_its_missed_gates_first_and_last(capsys):
     assert capsys.readouterr().out.splitlines() == [f"FAILED D-X01 seed 7: {REASON}; WaitTimeout: in vain; last lines: | one", "FAILED D-X01     lost (topic, seq): [(1, 5)] | near: a kill"]
 
 
-def test_a_drill_that_passes_gives_no_reason(capsys):
+def test_passing_drill_prints_no_reason(capsys):
     drill = Drill({"id": "D-X02", "title": "Example"}, 1, 7)
     drill.prove("kill", True)
     report.print_drill(drill)
@@ -39,7 +40,7 @@ def test_a_drill_that_passes_gives_no_reason(capsys):
 
 
 def end_of_run(capsys, *outputs):
-    """What the block at the end says of commands that print this and fail."""
+    """Runs commands that print the given outputs and fail. Returns the lines of the runner's final summary."""
     runner = suites.Runner()
     for title, output in outputs:
         assert not runner.run(title, ["sh", "-c", 'printf "%s\\n" "$1"; exit 1', "sh", output], os.environ)
@@ -48,7 +49,7 @@ def end_of_run(capsys, *outputs):
     return capsys.readouterr().out.splitlines()
 
 
-def test_the_end_repeats_the_lines_that_say_why(capsys):
+def test_summary_repeats_the_failure_lines(capsys):
     noise = "\n".join(f"    ok {n}" for n in range(300))
     assert end_of_run(capsys, ("drills", f"FAIL  D-X01 Example  1.0 s  (lost: 3)\n{noise}\n0 passed, 1 failed"),
                       ("api", f"{noise}\ntests/api/a_test.py:7: in test_a\nFAILED tests/api/a_test.py::test_a - assert 1 == 2\n1 failed in 2.0s"),
@@ -60,11 +61,11 @@ def test_the_end_repeats_the_lines_that_say_why(capsys):
         "  sim: ==7==ERROR: AddressSanitizer: heap-use-after-free", "  sim: SUMMARY: AddressSanitizer: heap-use-after-free a.c:3"]
 
 
-def test_a_command_that_says_nothing_of_the_kind_is_quoted_from_its_end(capsys):
+def test_summary_falls_back_to_the_last_lines_of_output(capsys):
     assert end_of_run(capsys, ("e2e", "\n".join(f"step {n}" for n in range(20)))) == ["failures:"] + [f"  e2e: step {n}" for n in range(12, 20)]
 
 
-def test_without_a_failure_there_is_no_block(capsys):
+def test_summary_is_empty_without_failures(capsys):
     assert end_of_run(capsys) == []
 
 

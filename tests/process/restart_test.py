@@ -45,7 +45,7 @@ def test_state_survives_a_graceful_restart(tmp_path, workers, order, number):
 
 def test_a_generated_worker_id_is_stored_with_the_state(tmp_path):
     with Cluster(coordinators=1, workers=0, broker=False) as cluster:
-        argv = [binary(), "server", "--port", 0, "--state-dir", tmp_path / "state",
+        argv = [binary(), "worker", "--port", 0, "--state-dir", tmp_path / "state",
                 "--coordinator", cluster.coordinators[0].url]
         for _ in range(2):
             worker = Process("unnamed", argv, tmp_path)

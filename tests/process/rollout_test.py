@@ -1,4 +1,4 @@
-"""Updates of running groups with real workers and a real broker: section 3.2 of docs/api.md."""
+"""Tests rolling updates of pipeline groups with real workers and a real broker."""
 import threading
 
 import pytest
@@ -17,7 +17,7 @@ def spec_of(pairs, **programs):
 
 
 def changed(pairs, number, connector="mq"):
-    """The same filter in other words."""
+    """Returns a different but equivalent filter program for pipeline `number`."""
     topic_in, topic_out = list(pairs.items())[number]
     return (f'stream Warm = SensorReading.from({connector}, topic: "{topic_in}").where(temperature > 50.0 and temperature > 49.0)'
             f'.to({connector}, topic: "{topic_out}")\n')
@@ -27,7 +27,7 @@ def placements(api):
     return {p["pipeline_name"]: p for p in api.get("pipeline-groups/filters").json["placements"]}
 
 
-def test_an_update_under_load_loses_nothing_and_touches_only_what_changed(cluster):
+def test_update_under_load_loses_nothing_and_restarts_only_changed_pipelines(cluster):
     pairs = deploy_filters(cluster)
     api = cluster.api()
 
@@ -44,7 +44,7 @@ def test_an_update_under_load_loses_nothing_and_touches_only_what_changed(cluste
 
 
 def test_updates_that_rename_the_connector_lose_nothing(cluster):
-    """The broker session is the pipeline's, whatever its connector is called."""
+    """The broker session belongs to the pipeline and does not depend on the connector name."""
     pairs = deploy_filters(cluster, 1)
     api = cluster.api()
     cluster.add_mqtt_connector("again", keepalive="50")
@@ -58,8 +58,9 @@ def test_updates_that_rename_the_connector_lose_nothing(cluster):
     assert placements(api)["p0"]["version"] == 101
 
 
-def test_updates_that_put_another_connector_in_its_place_lose_nothing(cluster):
-    """Another name, another user and so another session, beside a source at a second address."""
+def test_updates_that_replace_the_connector_lose_nothing(cluster):
+    """The new connector has a different user name and therefore a different session. The pipeline also has a source at
+    a second broker address."""
     pairs = deploy_filters(cluster, 1)
     api = cluster.api()
     cluster.add_mqtt_connector("again", username="bob")
@@ -74,7 +75,7 @@ def test_updates_that_put_another_connector_in_its_place_lose_nothing(cluster):
     assert result["lost"] == [] and result["foreign"] == [], result
 
 
-def test_what_waits_for_two_connectors_that_are_replaced_stays_apart_and_a_broker_that_is_left_is_named(cluster):
+def test_replaced_connectors_keep_separate_backlogs_and_an_abandoned_session_is_logged(cluster):
     second, api = Broker(cluster.folder, name="second").start(), cluster.api()
     for name, params in {"a": {}, "a2": {"username": "bob"}, "b": {"port": str(second.port)}, "b2": {"port": str(second.port), "username": "bob"}}.items():
         cluster.add_mqtt_connector(name, **params)
@@ -103,7 +104,7 @@ def test_what_waits_for_two_connectors_that_are_replaced_stays_apart_and_a_broke
     second.stop()
 
 
-def test_an_update_that_fails_returns_to_the_last_good_version(cluster):
+def test_failed_update_rolls_back_to_the_last_good_version(cluster):
     pairs = deploy_filters(cluster)
     api = cluster.api()
     api.post("connectors", {"name": "nowhere", "connector_type": "mqtt", "params": {"url": "env:PERUN_SECRET_NOT_SET"}})
@@ -113,12 +114,12 @@ def test_an_update_that_fails_returns_to_the_last_good_version(cluster):
         assert answer.status == 200, answer
         rollout = wait_until(lambda: (lambda r: r if r["state"] != "rolling" else None)(api.get("pipeline-groups/filters").json["rollout"]), 40)
         assert rollout["state"] == "rolled_back" and rollout["failed_pipeline"] == "p1" and rollout["version"] == 2 and rollout["error"]
-        wait_until(lambda: api.get("pipeline-groups/filters").json["status"] == "running", 10, "the old version runs")
+        wait_until(lambda: api.get("pipeline-groups/filters").json["status"] == "running", 10, "the old version to run")
     result = drive(cluster, pairs, 2000, update)
     assert result["lost"] == [] and result["foreign"] == [], result
     group = api.get("pipeline-groups/filters").json
     assert group["version"] == 1 and group["sources"]["p0"] == filter_program(*list(pairs.items())[0])
-    assert placements(api)["p3"]["epoch"] == 1                                    # its turn never came
+    assert placements(api)["p3"]["epoch"] == 1  # The rollout stopped before it reached p3.
     states = [(v["version"], v["state"]) for v in api.get("pipeline-groups/filters/history").json["versions"]]
     assert states == [(2, "rolled_back"), (1, "active")]
     assert api.get("events?kind=group_rolled_back").json["events"][0]["subject"]["id"] == "filters"
@@ -126,24 +127,25 @@ def test_an_update_that_fails_returns_to_the_last_good_version(cluster):
     assert answer.json["version"] == 3 and answer.json["rollout"]["state"] == "done"
 
 
-def test_a_connector_with_a_wrong_address_is_taken_back_group_by_group(cluster):
+def test_invalid_connector_update_is_rolled_back(cluster):
     pairs = deploy_filters(cluster)
     api = cluster.api()
     params = {"url": "env:PERUN_SECRET_NOT_SET"}
     answer = api.put("connectors/mq?wait=9", {"name": "mq", "connector_type": "mqtt", "params": params})
     assert answer.status == 200 and sorted(answer.json["rolled_pipelines"]) == [f"filters/p{n}" for n in range(4)]
-    wait_until(lambda: api.get("pipeline-groups/filters").json["rollout"]["state"] == "rolled_back", 40, "the way back")
-    wait_until(lambda: api.get("pipeline-groups/filters").json["status"] == "running", 10, "the old address")
+    wait_until(lambda: api.get("pipeline-groups/filters").json["rollout"]["state"] == "rolled_back", 40, "the rollback")
+    wait_until(lambda: api.get("pipeline-groups/filters").json["status"] == "running", 10, "the group to run with the old address")
     again = api.put("connectors/mq?wait=9", {"name": "mq", "connector_type": "mqtt", "params": params})
-    assert sorted(again.json["rolled_pipelines"]) == [f"filters/p{n}" for n in range(4)] and again.json["not_running"], again      # tried once more
+    # Repeating the request retries the update.
+    assert sorted(again.json["rolled_pipelines"]) == [f"filters/p{n}" for n in range(4)] and again.json["not_running"], again
     update = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=changed(pairs, 0)))
     assert update.json["rollout"]["state"] == "rolled_back" and {p["version"] for p in update.json["placements"]} == {1}, update
-    wait_until(lambda: api.get("pipeline-groups/filters").json["status"] == "running", 10, "the old address after an update")
+    wait_until(lambda: api.get("pipeline-groups/filters").json["status"] == "running", 10, "the group to run after the second rollback")
     result = drive(cluster, pairs, 2000)
     assert result["lost"] == [] and result["doubled"] == []
 
 
-def test_who_waits_for_an_update_that_another_one_supersedes_is_told(cluster):
+def test_superseded_update_returns_409_to_the_waiting_client(cluster):
     pairs = deploy_filters(cluster, 1)
     api = cluster.api()
     nowhere = spec_of(pairs, p0=changed(pairs, 0))
@@ -158,7 +160,7 @@ def test_who_waits_for_an_update_that_another_one_supersedes_is_told(cluster):
     assert answers[0].status == 409 and answers[0].json["code"] == "superseded" and "version 3" in answers[0].json["error"], answers
 
 
-def test_the_next_leader_goes_on_with_the_rollout(cluster):
+def test_new_leader_continues_the_rollout(cluster):
     pairs = deploy_filters(cluster)
     leader = cluster.wait_leader()
     other = next(c for c in cluster.coordinators if c is not leader)
@@ -175,7 +177,7 @@ def test_the_next_leader_goes_on_with_the_rollout(cluster):
 
 @pytest.mark.parametrize("client", ["native", "paho"])
 @pytest.mark.parametrize("version", ["5", "3.1.1"])
-def test_what_only_the_old_version_subscribed_to_comes_no_more(client, version):
+def test_update_removes_obsolete_subscriptions(client, version):
     with Cluster(coordinators=1, workers=1) as cluster:
         cluster.add_mqtt_connector(client=client, version=version)
         api = cluster.api()
@@ -194,7 +196,7 @@ def test_what_only_the_old_version_subscribed_to_comes_no_more(client, version):
 
 
 @pytest.mark.parametrize("client", ["native", "paho"])
-def test_what_a_lost_worker_subscribed_to_comes_no_more_where_the_new_version_runs(client):
+def test_update_removes_the_obsolete_subscriptions_of_a_lost_worker(client):
     with Cluster(coordinators=1, workers=2) as cluster:
         cluster.add_mqtt_connector(client=client)
         api = cluster.api()
@@ -202,7 +204,7 @@ def test_what_a_lost_worker_subscribed_to_comes_no_more_where_the_new_version_ru
         assert api.post("pipeline-groups?wait=8", spec).json["status"] == "running"
         first = cluster.worker(cluster.placements()["g/p"][0])
         other = next(w for w in cluster.workers if w is not first)
-        first.process.freeze()                                    # it never hears of the update
+        first.process.freeze()  # This worker never receives the update.
         spec["pipelines"][0]["source"] = filter_program("new/0", "out/0")
         assert api.put("pipeline-groups/g?wait=0", spec).status == 200
         wait_until(lambda: cluster.placements()["g/p"] == (other.id, "Running"), 20, "the update to run on the other worker")

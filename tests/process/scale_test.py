@@ -1,4 +1,5 @@
-"""The number of replicas changes under load: whatever a replica that goes has in its broker session is worked off first."""
+"""Tests changing the replica count of a stateless pipeline under load. A removed replica must first drain its broker
+session."""
 import contextlib
 import socket
 import threading
@@ -9,13 +10,14 @@ from tests.harness.load import Sink, Source, compare
 from tests.harness.process import free_port, wait_until
 from tests.process.conftest import filter_program
 
-REPLICA_WINDOW = 20                      # inputs in flight to a replica: those of one that restarts may come again
+# Maximum number of in-flight inputs per replica. These inputs may be redelivered when the replica restarts.
+REPLICA_WINDOW = 20
 PAIRS = {"in/0": "out/0"}
 
 
 class SlowLink:
-    """A port that leads to the broker; what the broker says takes `delay_s` on its way back, so acknowledgements are slow. None comes while it is
-    closed."""
+    """A TCP proxy that delays data from the broker by `delay_s` to slow down acks. Clearing `is_open` blocks that
+    direction."""
 
     def __init__(self, target, delay_s):
         self.target, self.delay_s, self.port = target, delay_s, free_port()
@@ -59,13 +61,14 @@ def spec_of(source, **settings):
 
 
 def deploy(cluster, source, **settings):
-    """New, or an update: waits until all of it runs. A write whose outcome is unknown, as a disk stood still, is sent again."""
-    wait_until(lambda: cluster.api().put("pipeline-groups/g", spec_of(source, **settings)).taken(), 60, "the group to be taken")
+    """Creates or updates the group and waits until it is running. Retries the write, because a disk stall can leave its
+    outcome unknown."""
+    wait_until(lambda: cluster.api().put("pipeline-groups/g", spec_of(source, **settings)).taken(), 60, "the group to be accepted")
 
     def runs():
         group = cluster.api().get("pipeline-groups/g").json
         return group["status"] == "running" and (group["rollout"] is None or group["rollout"]["state"] == "done")
-    wait_until(runs, 60, "all of the group to run")
+    wait_until(runs, 60, "the group to run")
 
 
 def instances(cluster):
@@ -77,7 +80,7 @@ def wait_instances(cluster, names):
 
 
 def finish(source, sink):
-    """Everything that shall come has come, and nothing that shall not."""
+    """Stops publishing, waits for the remaining outputs and returns the result of compare()."""
     source.stop()
     source.wait_acked()
     sink.wait_distinct(len(source.expected("in/0")))
@@ -98,40 +101,40 @@ def scales_with_a_backlog(before, after, rate=0, events=900, delay_s=0.02, **sou
         slow.is_open.clear()
         source = Source(cluster.broker.port, ["in/0"]).publish(events)
         source.wait_acked()
-        assert sink.distinct() < events / 3, "there is no backlog to speak of"
+        assert sink.distinct() < events / 3, "the test failed to build up a backlog"
         slow.is_open.set()
         if rate > 0:
             source.start(rate)
         deploy(cluster, program, **after)
         wait_instances(cluster, ["p"] if after["replicas"] == 1 else [f"p#{n}" for n in range(after["replicas"])])
         result = finish(source, sink)
-        print(f"\n{before} -> {after}: {result['expected']} expected, {len(result['lost'])} lost, {len(result['doubled'])} doubled")
+        print(f"\n{before} -> {after}: {result['expected']} expected, {len(result['lost'])} lost, {len(result['doubled'])} duplicates")
         assert (result["lost"], result["foreign"]) == ([], []), result
         from_backlog = [seq for seq in result["doubled"] if seq < events]
         assert len(from_backlog) <= REPLICA_WINDOW, result
 
 
-def test_what_queues_for_a_replica_that_goes_is_worked_off():
+def test_removed_replica_drains_its_backlog():
     scales_with_a_backlog({"replicas": 3}, {"replicas": 1})
 
 
-def test_a_replica_that_goes_may_hear_nothing_for_long_while_its_outputs_are_acknowledged():
+def test_draining_replica_tolerates_slow_output_acks():
     scales_with_a_backlog({"replicas": 2}, {"replicas": 1}, events=90, delay_s=0.2, answer_ms="1000")
 
 
-def test_what_queues_for_a_replica_with_a_key_that_goes_is_worked_off_by_it_alone():
+def test_removed_partitioned_replica_drains_its_own_backlog():
     scales_with_a_backlog({"replicas": 3, "partition_key": "sensor"}, {"replicas": 1, "partition_key": "sensor"})
 
 
-def test_what_queues_when_a_replica_with_a_key_comes_is_worked_off_by_those_that_had_it():
+def test_existing_replicas_drain_their_backlog_when_a_partitioned_replica_is_added():
     scales_with_a_backlog({"replicas": 2, "partition_key": "sensor"}, {"replicas": 3, "partition_key": "sensor"})
 
 
-def test_a_replica_with_a_key_comes_while_a_backlog_grows():
+def test_partitioned_replica_is_added_while_the_backlog_grows():
     scales_with_a_backlog({"replicas": 2, "partition_key": "sensor"}, {"replicas": 3, "partition_key": "sensor"}, rate=300)
 
 
-def test_what_queues_for_a_pipeline_that_gets_replicas_and_a_key_is_worked_off_by_it():
+def test_backlog_is_drained_when_a_pipeline_becomes_partitioned():
     scales_with_a_backlog({"replicas": 1}, {"replicas": 2, "partition_key": "sensor"})
 
 
@@ -148,25 +151,25 @@ def scales_under_load(counts, rate=1000, **settings):
             wait_instances(cluster, ["p"] if count == 1 else [f"p#{n}" for n in range(count)])
         assert sink.wait_distinct(sink.distinct() + 200)
         result = finish(source, sink)
-        print(f"\nreplicas {counts}: {result['expected']} expected, {len(result['doubled'])} doubled")
+        print(f"\nreplicas {counts}: {result['expected']} expected, {len(result['doubled'])} duplicates")
         assert (result["lost"], result["foreign"]) == ([], []), result["lost"][:20]
         return len(result["doubled"])
 
 
-def test_replicas_come_and_go_under_load_and_nothing_is_lost():
+def test_rescaling_under_load_loses_nothing():
     scales_under_load([3, 2, 4, 1, 2])
 
 
-def test_between_one_replica_and_two_only_what_comes_between_two_packets_is_doubled():
+def test_rescaling_between_one_and_two_replicas_causes_few_duplicates():
     counts = [2, 1, 2, 1, 2, 1, 2, 1]
     assert scales_under_load(counts, rate=4000) < len(counts)
 
 
-def test_replicas_with_a_key_come_and_go_under_load_and_nothing_is_lost():
+def test_rescaling_partitioned_replicas_under_load_loses_nothing():
     scales_under_load([3, 2, 4, 1, 2], partition_key="sensor")
 
 
-def test_a_backlog_behind_a_slow_sink_goes_on_after_an_update():
+def test_backlog_of_a_slow_sink_survives_an_update():
     with Cluster(coordinators=1, workers=1) as cluster, SlowLink(cluster.broker.port, 0.02) as slow:
         cluster.add_mqtt_connector()
         cluster.add_mqtt_connector("slow", port=slow.port, window=1, answer_ms=60000)
@@ -175,6 +178,7 @@ def test_a_backlog_behind_a_slow_sink_goes_on_after_an_update():
         sink = Sink(cluster.broker.port, ["out/0"])
         source = Source(cluster.broker.port, ["in/0"]).publish(400)
         source.wait_acked()
-        deploy(cluster, program.replace("> 50.0", "> 49.0"))         # outputs are made before the slow connection is up again
+        # The new version produces outputs before the slow sink has reconnected.
+        deploy(cluster, program.replace("> 50.0", "> 49.0"))
         result = finish(source, sink)
         assert (result["lost"], result["foreign"]) == ([], []), result

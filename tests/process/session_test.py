@@ -1,4 +1,5 @@
-"""The broker session of a pipeline: it outlives every move, and ends with the pipeline, because a session that nobody reads fills the broker."""
+"""Tests the lifetime of a pipeline's broker session. The session must survive migrations. It must be deleted with the
+pipeline, or messages would accumulate at the broker."""
 import socket
 import struct
 
@@ -14,7 +15,7 @@ QUICK = ["--heartbeat-interval", "1"]
 
 
 def has_session(port, client_id):
-    """Asks the broker by coming as that client (MQTT 3.1.1, no clean start), which nobody may be connected as."""
+    """Connects as `client_id` and returns the Session Present flag. No other client may be connected with that id."""
     name = client_id.encode()
     body = b"\x00\x04MQTT\x04\x00\x00\x3c" + struct.pack(">H", len(name)) + name
     with socket.create_connection(("127.0.0.1", port), PATIENCE_S) as asking:
@@ -26,7 +27,7 @@ def has_session(port, client_id):
 
 
 def deploy(cluster, **connector):
-    """A group of one pipeline; returns its client id."""
+    """Deploys a group with one pipeline and returns the pipeline's MQTT client id."""
     cluster.add_mqtt_connector(**connector)
     answer = cluster.api().post("pipeline-groups?wait=8", {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0")}]})
     assert answer.status == 201 and answer.json["status"] == "running", answer
@@ -40,7 +41,7 @@ def wait_stopped(cluster, since=0):
 
 @pytest.mark.parametrize("version", ["5", "3.1.1"])
 @pytest.mark.parametrize("client", ["native", "paho"])
-def test_a_deletion_ends_it_also_after_a_move(client, version):
+def test_deleting_a_migrated_pipeline_deletes_its_session(client, version):
     with Cluster(coordinators=1, workers=2) as cluster:
         client_id = deploy(cluster, client=client, version=version)
         home = cluster.api().get("pipeline-groups/g").json["placements"][0]["worker_id"]
@@ -50,7 +51,7 @@ def test_a_deletion_ends_it_also_after_a_move(client, version):
         assert not has_session(cluster.broker.port, client_id)
 
 
-def test_a_deletion_while_the_worker_hangs_ends_it_when_the_worker_is_back():
+def test_session_is_deleted_when_a_frozen_worker_resumes():
     with Cluster(coordinators=1, workers=1) as cluster:
         client_id = deploy(cluster)
         worker = cluster.workers[0]
@@ -62,7 +63,7 @@ def test_a_deletion_while_the_worker_hangs_ends_it_when_the_worker_is_back():
         assert not has_session(cluster.broker.port, client_id)
 
 
-def test_a_deletion_over_rest_ends_it():
+def test_session_is_deleted_by_a_worker_on_the_rest_transport():
     cluster = Cluster(coordinators=1, workers=1, coordinator_flags=QUICK)
     proxies = behind_proxies(cluster)
     proxies[0].block_upgrades()
@@ -76,7 +77,7 @@ def test_a_deletion_over_rest_ends_it():
 
 
 @pytest.mark.parametrize("client", ["native", "paho"])
-def test_a_retained_message_is_handled_once_however_often_the_pipeline_moves(client):
+def test_retained_message_is_processed_once_across_migrations(client):
     with Cluster(coordinators=1, workers=2) as cluster:
         sink, source = Sink(cluster.broker.port, ["out/0"]), Source(cluster.broker.port, ["in/0"])
         source.client.publish("in/0", '{"event_type":"SensorReading","temperature":60.0,"seq":"kept"}', qos=1, retain=True).wait_for_publish(10)
@@ -84,7 +85,7 @@ def test_a_retained_message_is_handled_once_however_often_the_pipeline_moves(cli
         sink.wait_distinct(1)
         for worker in ("w2", "w1"):
             assert cluster.api().post("pipelines/g/p/migrate", {"target_worker_id": worker}).status == 202
-            wait_until(lambda w=worker: cluster.placements()["g/p"] == (w, "Running"), 10, "the pipeline to run there")
+            wait_until(lambda w=worker: cluster.placements()["g/p"] == (w, "Running"), 10, "the migration to complete")
         source.client.publish("in/0", '{"event_type":"SensorReading","temperature":60.0,"seq":"last"}', qos=1)
         sink.wait_distinct(2)
         assert {seq: len(times) for seq, times in sink.arrivals["out/0"].items()} == {"kept": 1, "last": 1}
@@ -92,7 +93,7 @@ def test_a_retained_message_is_handled_once_however_often_the_pipeline_moves(cli
         sink.close()
 
 
-def test_what_is_left_of_inputs_that_the_library_has_acknowledged_is_told():
+def test_loss_of_inputs_acknowledged_by_paho_is_logged():
     with Cluster(coordinators=1, workers=1) as cluster:
         away, source = Broker(cluster.folder, name="away").start(), Source(cluster.broker.port, ["in/0"])
         cluster.add_mqtt_connector(client="paho")
@@ -115,7 +116,7 @@ def sessions_lost(cluster):
 
 
 def wait_running(cluster, worker_id):
-    wait_until(lambda: set(cluster.placements().values()) == {(worker_id, "Running")}, 30, f"all to run on {worker_id}")
+    wait_until(lambda: set(cluster.placements().values()) == {(worker_id, "Running")}, 30, f"all pipelines to run on {worker_id}")
 
 
 KEEPS = 'stream A = Ev.from(mq, topic: "in/a/+").to(mq, topic: "out")\n'
@@ -130,14 +131,14 @@ def put(cluster, wait=9, **changed):
     return cluster.api().put(f"pipeline-groups/g?wait={wait}", spec).json["status"]
 
 
-def test_a_session_that_the_broker_forgot_while_no_worker_was_there_is_told_everywhere():
+def test_session_lost_while_the_worker_was_down_is_reported():
     with Cluster(coordinators=3, workers=1, coordinator_flags=QUICK) as cluster:
         worker = cluster.workers[0]
         cluster.add_mqtt_connector()
         cluster.add_mqtt_connector("clean", clean="true")
         cluster.broker.process.terminate()
         assert put(cluster, wait=1) == "deploying"
-        worker.process.kill()                                    # none has run yet: the next epoch finds no session, and none is missing
+        worker.process.kill()  # No pipeline has connected yet, so a missing session in the next epoch is not a loss.
         worker.start()
         cluster.broker.start()
         wait_running(cluster, "w1")
@@ -145,19 +146,19 @@ def test_a_session_that_the_broker_forgot_while_no_worker_was_there_is_told_ever
         cluster.broker.restart_empty()
         worker.start()
         wait_running(cluster, "w1")
-        assert wait_until(lambda: sessions_lost(cluster), 10, "the loss to be told") == ["g/keeps"]
+        assert wait_until(lambda: sessions_lost(cluster), 10, "the session loss to be reported") == ["g/keeps"]
         assert "pipeline=g/keeps connector=mq" in worker.process.wait_line("session_lost")
         assert 'perun_pipeline_mqtt_sessions_lost_total{group="g",pipeline="keeps",connector="mq"} 1\n' in worker.api.get("/metrics").body.decode()
         assert "perun_cluster_sessions_lost_total 1\n" in cluster.wait_leader().api.get("/metrics").body.decode()
         for coordinator in cluster.coordinators:
             wait_until(lambda c=coordinator: {p["pipeline_name"]: p["sessions_lost"] for p in c.api.get("metrics").json["pipelines"]} ==
-                       {"keeps": 1, "forgets": 0, "clean": 0}, 10, f"{coordinator.name} to count it")
-        # An update that needs sessions of its own, and one that goes back to the first.
+                       {"keeps": 1, "forgets": 0, "clean": 0}, 10, f"{coordinator.name} to count the lost session")
+        # Neither an update that needs additional sessions nor reverting that update counts as a session loss.
         assert put(cluster, keeps=CROSSES) == "running" and put(cluster) == "running"
         assert sessions_lost(cluster) == ["g/keeps"]
 
 
-def test_a_session_that_the_broker_forgot_before_a_failover_or_an_update_is_told():
+def test_session_lost_before_a_failover_or_an_update_is_reported():
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy(cluster)
         cluster.broker.process.terminate()
@@ -167,10 +168,10 @@ def test_a_session_that_the_broker_forgot_before_a_failover_or_an_update_is_told
         wait_until(lambda: cluster.placements()["g/p"][0] == other, 30, "the pipeline to be moved")
         cluster.broker.restart_empty()
         wait_running(cluster, other)
-        assert wait_until(lambda: sessions_lost(cluster), 10, "the loss to be told") == ["g/p"]
+        assert wait_until(lambda: sessions_lost(cluster), 10, "the session loss to be reported") == ["g/p"]
         cluster.broker.process.terminate()
         changed = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/+", "out/0")}]}
         assert cluster.api().put("pipeline-groups/g?wait=0.1", changed).json["status"] == "deploying"
         cluster.broker.restart_empty()
         wait_running(cluster, other)
-        assert wait_until(lambda: len(sessions_lost(cluster)) > 1, 10, "the second loss to be told") and sessions_lost(cluster) == ["g/p"] * 2
+        assert wait_until(lambda: len(sessions_lost(cluster)) > 1, 10, "the second session loss to be reported") and sessions_lost(cluster) == ["g/p"] * 2

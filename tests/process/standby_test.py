@@ -1,5 +1,7 @@
-"""A pipeline that remembers has a standby: whatever worker dies, no result lacks an input. What was on its way to the broker when it died may come
-twice (QoS 1). PERUN_KILLS sets how many die (4)."""
+"""Tests that standbys and journals preserve the state of a pipeline when workers crash.
+
+At QoS 1, outputs that were in flight during a crash may be duplicated. PERUN_KILLS sets the number of kills (default
+4)."""
 import json
 import os
 import threading
@@ -21,20 +23,21 @@ def standby(cluster, name="p"):
 
 
 def wait_in_sync(cluster, name="p"):
-    """Its worker, by the same answer."""
-    return wait_until(lambda: (of := standby(cluster, name) or {}).get("in_sync") and of["worker_id"], 30, "a standby in sync")
+    """Waits until the pipeline has an in-sync standby, and returns the standby's worker id."""
+    return wait_until(lambda: (of := standby(cluster, name) or {}).get("in_sync") and of["worker_id"], 30, "an in-sync standby")
 
 
 @pytest.mark.parametrize("qos", [1, 2])
-def test_whoever_dies_nothing_is_forgotten(qos):
-    """At QoS 2 no result comes twice either."""
+def test_state_survives_a_crash_of_the_primary_or_the_standby(qos):
+    """At QoS 2, no result may be duplicated either."""
     with Cluster(coordinators=3, workers=3, key="secret") as cluster:
         deploy(cluster, PROGRAM.replace(")\n", f", qos: {qos})\n"))
         results = Results(cluster.broker.port, qos=qos)
         source = Source(cluster.broker.port, ["in/0"]).start(RATE)
         for at in range(KILLS):
             results.wait_distinct(results.distinct() + RATE // 20)
-            heir, owner = wait_in_sync(cluster), place(cluster)[0]         # right before: a busy machine may make it give up a standby
+            # Look up the roles just before the kill, because a stall on a busy machine can change the standby.
+            heir, owner = wait_in_sync(cluster), place(cluster)[0]
             victim = next(w for w in cluster.workers if w.id == (heir if at % 4 == 3 else owner))
             victim.process.kill()
             if victim.id == owner:
@@ -45,13 +48,15 @@ def test_whoever_dies_nothing_is_forgotten(qos):
         wanted = finish(source, results)
         assert source.sent > LONG and differences(as_promised(results.results, qos, cluster.broker), wanted) == []
         assert cluster.events_of("state_lost") == [] and states(cluster, "states_lost") == {"p": 0}
-        for worker in cluster.workers:   # news of its state or of its standby are no change of state
+        # Reports about operator state or the standby must not log the same pipeline status again.
+        for worker in cluster.workers:
             said = [line.split(" pipeline_state ")[1] for line in worker.process.lines if " pipeline_state " in line]
             assert [line for line, before in zip(said[1:], said) if line == before] == []
 
 
-def test_a_standby_takes_over_behind_more_inputs_than_can_wait():
-    """45 MB come again in front of the broker's answer about the fence, and none may be handled before it."""
+def test_standby_takes_over_when_the_backlog_exceeds_the_input_queue():
+    """The broker redelivers 45 MB before it responds to the fence check. No input may be processed before that
+    response."""
     with Cluster(coordinators=1, workers=2) as cluster:
         cluster.add_mqtt_connector(inflight="1000", answer_ms="60000")
         program = 'stream S = E.from(mq, topic: "in").window(1).aggregate(seq: max(seq)).to(mq, topic: "out")'
@@ -79,16 +84,17 @@ def hang_up_on_the_fence(data):
     return data
 
 
-def test_a_broker_that_never_answers_about_the_fence_is_done_without_one():
-    """Whether it hung up on the topics or was away cannot be told: both remedies are named."""
+def test_pipeline_runs_without_a_fence_if_the_broker_disconnects_on_it():
+    """The worker cannot distinguish a forbidden fence topic from a broker outage, so the log suggests a fix for
+    each."""
     with Cluster(coordinators=1, workers=2) as cluster:
         bridge = Bridge(cluster.broker.port).open()
         bridge.forth = hang_up_on_the_fence
         cluster.add_mqtt_connector(port=str(bridge.port))
         program = 'stream S = SensorReading.from(mq, topic: "in/0").window(1).aggregate(seq: max(seq)).to(mq, topic: "out")'
         cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": program}]}).taken()
-        said = wait_until(lambda: [line for w in cluster.workers for line in w.process.lines if " fence_refused " in line], 30, "the fence to be given up")[0]
-        assert "twice the connection ended before the broker answered" in said
+        said = wait_until(lambda: [line for w in cluster.workers for line in w.process.lines if " fence_refused " in line], 30, "the fence_refused log line")[0]
+        assert "the connection ended twice before the broker responded" in said
         assert "subscribe to $perun/alone/+" in said and "perun migrate" in said
         sink = Sink(cluster.broker.port, ["out"])
         Source(cluster.broker.port, ["in/0"]).publish(5)
@@ -97,21 +103,23 @@ def test_a_broker_that_never_answers_about_the_fence_is_done_without_one():
 
 
 def begin_move_past_standby(cluster):
-    """Returns who runs it; None: the third one takes no work, it has died too often."""
+    """Starts a migration to the worker that is neither primary nor standby, and returns the primary's id. Returns None
+    if that worker is rejected, for example because it is flapping."""
     heir, owner = wait_in_sync(cluster), place(cluster)[0]
     third = next(w.id for w in cluster.workers if w.id not in (heir, owner))
     return owner if cluster.api().post("pipelines/g/p/migrate", {"target_worker_id": third}).status in (200, 202) else None
 
 
-def test_the_worker_that_a_pipeline_leaves_dies_on_the_way():
-    """Each time a little later. The standby stays until a third worker has everything, and goes on if that did not get it."""
+def test_state_survives_a_crash_of_the_primary_during_a_migration():
+    """Each iteration kills the primary slightly later. The standby is kept until the target has the complete state, and
+    takes over if the transfer fails."""
     with Cluster(coordinators=3, workers=3, key="secret") as cluster:
         deploy(cluster, PROGRAM.replace(")\n", ", qos: 2)\n"))
         results, moment = Results(cluster.broker.port, qos=2), threading.Event()
         source = Source(cluster.broker.port, ["in/0"]).start(RATE)
         for at in range(2 * KILLS):
             results.wait_distinct(results.distinct() + RATE // 20)
-            victim = cluster.worker(wait_until(lambda: begin_move_past_standby(cluster), 60, "the third worker to take it"))
+            victim = cluster.worker(wait_until(lambda: begin_move_past_standby(cluster), 60, "the migration to be accepted"))
             moment.wait(at / 1000)
             victim.process.kill()
             wait_elsewhere(cluster, victim.id)
@@ -122,15 +130,16 @@ def test_the_worker_that_a_pipeline_leaves_dies_on_the_way():
 
 
 def disks(cluster, folder):
-    """Each worker has one of its own."""
+    """Gives each worker its own state directory."""
     for worker in cluster.workers:
         worker.flags += ["--state-dir", folder / worker.id]
     return cluster
 
 
 @pytest.mark.parametrize("qos", [1, 2])
-def test_all_workers_die_at_once_and_nothing_is_forgotten(tmp_path, qos):
-    """Who was to run it last has all on its disk, and the pipeline waits for that one, whoever else is back before."""
+def test_state_survives_a_simultaneous_crash_of_all_workers(tmp_path, qos):
+    """The last primary has the complete state on disk. The pipeline waits for that worker, even if other workers
+    restart first."""
     with disks(Cluster(coordinators=3, workers=3, key="secret", coordinator_flags=["--state-wait", "600"]), tmp_path) as cluster:
         deploy(cluster, PROGRAM.replace(")\n", f", qos: {qos})\n"))
         results = Results(cluster.broker.port, qos=qos)
@@ -143,35 +152,35 @@ def test_all_workers_die_at_once_and_nothing_is_forgotten(tmp_path, qos):
                 worker.process.kill()
             for worker in sorted(cluster.workers, key=lambda w: (w.id == heir, w.id == owner), reverse=at % 4 > 1):
                 worker.start()
-                wait_until(lambda w=worker: cluster.api().get(f"workers/{w.id}").json["status"] == "ready", 30, f"{worker.id} to be back")
+                wait_until(lambda w=worker: cluster.api().get(f"workers/{w.id}").json["status"] == "ready", 30, f"{worker.id} to be ready")
         wait_until(lambda: source.sent > LONG, 30, "the long window to be full")
         wanted = finish(source, results)
         assert differences(as_promised(results.results, qos, cluster.broker), wanted) == []
         assert cluster.events_of("state_lost") == []
 
 
-def test_what_does_not_come_back_is_waited_for_so_long_and_no_longer(tmp_path):
+def test_pipeline_restarts_without_state_after_state_wait_expires(tmp_path):
     with disks(Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "8"]), tmp_path) as cluster:
         deploy(cluster)
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]).publish(13)
         assert results.wait_distinct(2)
-        wait_until(lambda: states(cluster, "has_state")["p"], 30, "the coordinator to know that it remembers something")
+        wait_until(lambda: states(cluster, "has_state")["p"], 30, "the pipeline to report state")
         heir, owner = cluster.worker(wait_in_sync(cluster)), cluster.worker(place(cluster)[0])
         heir.kill()
-        wait_until(lambda: standby(cluster)["worker_id"] is None, 30, "nobody to follow it")
+        wait_until(lambda: standby(cluster)["worker_id"] is None, 30, "the standby to be removed")
         owner.kill()
         heir.start()
-        why = "it waits for a lost worker, which has what it remembers on its disk"
-        wait_until(lambda: cluster.api().get("pipeline-groups/g").json["placements"][0]["error"] == why, 30, "the reason to be told")
-        wait_until(lambda: place(cluster) == (heir.id, "Running"), 30, "the pipeline to begin anew")
+        why = "waiting for the lost worker that has the pipeline's state on disk"
+        wait_until(lambda: cluster.api().get("pipeline-groups/g").json["placements"][0]["error"] == why, 30, "the reason for waiting to be reported")
+        wait_until(lambda: place(cluster) == (heir.id, "Running"), 30, "the pipeline to restart without its state")
         source.publish(12).close()
         assert results.wait_distinct(4)
         results.close()
-        assert [e["why"] for e in cluster.events_of("state_lost")] == ["the worker that had it is gone"]
+        assert [e["why"] for e in cluster.events_of("state_lost")] == ["the worker that had the state is unavailable"]
 
 
-def test_who_went_on_alone_goes_on_and_not_its_former_standby(tmp_path):
-    """No coordinator was there to note that the standby was none any more: the log still names it."""
+def test_primary_that_ran_alone_is_preferred_over_its_stale_standby(tmp_path):
+    """The coordinator is down when the standby fails, so the Raft log still lists the standby."""
     with disks(Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]), tmp_path) as cluster:
         deploy(cluster, SUMS)
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]).publish(5)
@@ -185,7 +194,7 @@ def test_who_went_on_alone_goes_on_and_not_its_former_standby(tmp_path):
         owner.kill()
         cluster.coordinators[0].start()
         owner.start()
-        wait_until(lambda: cluster.api().get(f"workers/{owner.id}").json["status"] == "ready", 30, "the owner to be back")
+        wait_until(lambda: cluster.api().get(f"workers/{owner.id}").json["status"] == "ready", 30, "the primary to be ready")
         heir.start()
         source.publish(5).close()
         assert results.wait_distinct(15)
@@ -193,8 +202,9 @@ def test_who_went_on_alone_goes_on_and_not_its_former_standby(tmp_path):
         assert once(results.results)["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(15)]
 
 
-def test_from_a_stale_standby_the_pipeline_returns_to_who_went_on_alone():
-    """The coordinator hears nothing of that, and gives the pipeline to the standby. No worker has a disk."""
+def test_pipeline_returns_from_a_stale_standby_to_the_previous_primary():
+    """The coordinator is down while the primary fences its standby, and later assigns the pipeline to that standby. No
+    worker has a state directory."""
     with Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]) as cluster:
         deploy(cluster, SUMS.replace('fives")', 'fives", qos: 2)'))
         results, source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"])
@@ -212,7 +222,7 @@ def test_from_a_stale_standby_the_pipeline_returns_to_who_went_on_alone():
         source.publish(5)
         cluster.coordinators[0].start()
         heir.process.wait_line(" standby_stale ", 60)
-        wait_until(lambda: any("stale" in e["why"] for e in cluster.events_of("standby_failed")), 30, "the coordinator to hear of that")
+        wait_until(lambda: any("stale" in e["why"] for e in cluster.events_of("standby_failed")), 30, "the coordinator to record the stale standby")
         owner.process.thaw()
         source.publish(5).close()
         assert results.wait_distinct(25)
@@ -222,26 +232,27 @@ def test_from_a_stale_standby_the_pipeline_returns_to_who_went_on_alone():
 
 
 SUMS = 'stream Sums = SensorReading.from(mq, topic: "in/0").emit(seq, sum: (prev(sum) ?? 0) + seq).to(mq, topic: "out/fives")\n'
-LARGE, LARGE_BYTES = 700, 100000         # more than a journal takes before it begins anew
+LARGE, LARGE_BYTES = 700, 100000  # Enough data to trigger a journal compaction.
 
 
-@pytest.mark.parametrize("first", ["owner", "heir"])
-def test_what_came_while_no_coordinator_answered_is_not_forgotten_either(tmp_path, first):
-    """Not even its first inputs: nobody has heard that it remembers something, only that it may."""
+@pytest.mark.parametrize("first", ["primary", "standby"])
+def test_state_created_during_a_coordinator_outage_survives(tmp_path, first):
+    """The first inputs arrive during the outage, so the coordinator never receives a report that the pipeline holds
+    state."""
     with disks(Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]), tmp_path) as cluster:
         deploy(cluster, SUMS)
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"])
-        both = {"heir": cluster.worker(wait_in_sync(cluster)), "owner": cluster.worker(place(cluster)[0])}
+        both = {"standby": cluster.worker(wait_in_sync(cluster)), "primary": cluster.worker(place(cluster)[0])}
         cluster.coordinators[0].process.freeze()
         source.publish(5)
         assert results.wait_distinct(5)
         for worker in both.values():
             worker.process.kill()
         cluster.coordinators[0].process.thaw()
-        wait_until(lambda: {w["status"] for w in cluster.api().get("workers").json["workers"]} == {"unhealthy"}, 30, "both to be lost")
+        wait_until(lambda: {w["status"] for w in cluster.api().get("workers").json["workers"]} == {"unhealthy"}, 30, "both workers to be lost")
         for worker in sorted(both.values(), key=lambda w: w != both[first]):
             worker.start()
-            wait_until(lambda w=worker: cluster.api().get(f"workers/{w.id}").json["status"] == "ready", 30, f"{worker.id} to be back")
+            wait_until(lambda w=worker: cluster.api().get(f"workers/{w.id}").json["status"] == "ready", 30, f"{worker.id} to be ready")
         source.publish(5).close()
         assert results.wait_distinct(10)
         results.close()
@@ -251,16 +262,17 @@ def test_what_came_while_no_coordinator_answered_is_not_forgotten_either(tmp_pat
 
 @pytest.mark.parametrize("flags, disk, cuts", [(["--state-sync"], None, KILLS), ([], None, KILLS), ([], "sync", 1), (["--state-sync"], "lazy", 1)],
                          ids=["synced", "not synced", "synced by the pipeline", "not synced by the pipeline"])
-def test_a_power_cut_costs_what_the_setting_says(tmp_path, flags, disk, cuts):
-    """Of the only worker: what its disk has not is gone. Unless it is synced that is told each time."""
+def test_power_failure_loses_state_only_without_sync(tmp_path, flags, disk, cuts):
+    """The only worker loses its unsynced journal data. Without sync, every power failure must be reported as a state
+    loss."""
     power, state = PowerCut(tmp_path / "power"), tmp_path / "state"
     with Cluster(coordinators=1, workers=1, worker_flags=["--state-dir", state, *flags], env=power.env) as cluster:
         deploy(cluster, state={"disk": disk})
         results = Results(cluster.broker.port)
-        wait_until(lambda: power.has_synced(state), 30, "the journal to be on the disk, though nothing comes")
+        wait_until(lambda: power.has_synced(state), 30, "the journal of the idle pipeline to be synced")
         source = Source(cluster.broker.port, ["in/0"]).start(RATE)
         for _ in range(cuts):
-            wait_until(lambda: power.has_synced(state), 30, "a part of the journal to be on the disk")
+            wait_until(lambda: power.has_synced(state), 30, "part of the journal to be synced")
             results.wait_distinct(results.distinct() + RATE // 20)
             epoch = states(cluster, "epoch")["p"]
             cluster.workers[0].process.kill()
@@ -268,15 +280,17 @@ def test_a_power_cut_costs_what_the_setting_says(tmp_path, flags, disk, cuts):
             cluster.workers[0].start()
             wait_until(lambda: states(cluster, "epoch")["p"] > epoch and place(cluster)[1] == "Running", 30, "the pipeline to run again")
         wanted = finish(source, results)
-        lost = [e["why"] for e in cluster.events_of("state_lost")]               # told when it runs again, which is not known at once after a death
+        # Check this last, because a loss is reported only after the pipeline has restarted.
+        lost = [e["why"] for e in cluster.events_of("state_lost")]
         if disk == "sync" or (flags and not disk):
             assert differences(once(results.results), wanted) == [] and lost == []
         else:
-            assert lost == ["the machine went down, and with it up to a second of inputs"] * cuts
+            assert lost == ["the machine restarted; up to 1 s of inputs may be missing"] * cuts
 
 
-def test_what_is_kept_off_the_disk_goes_on_with_its_standby(tmp_path):
-    """An update takes it off, with what it remembers. Who comes back has nothing, and is not waited for."""
+def test_pipeline_with_disk_off_relies_on_its_standby(tmp_path):
+    """An update disables the journal but keeps the state in memory. A restarted worker then has no state, so the
+    pipeline does not wait for it."""
     with disks(Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]), tmp_path) as cluster:
         deploy(cluster, SUMS)
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]).publish(5)
@@ -284,7 +298,7 @@ def test_what_is_kept_off_the_disk_goes_on_with_its_standby(tmp_path):
         assert results.wait_distinct(5) and len(list(tmp_path.glob("*/*.journal"))) == 2
         answer = cluster.api().put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": SUMS, "state": {"disk": "off"}}]})
         assert answer.status == 200 and answer.json["version"] == 2, answer
-        wait_until(lambda: list(tmp_path.glob("*/*.journal")) == [], 30, "the journals to go")
+        wait_until(lambda: list(tmp_path.glob("*/*.journal")) == [], 30, "the journals to be deleted")
         wait_in_sync(cluster)
         owner = cluster.worker(place(cluster)[0])
         owner.kill()
@@ -295,10 +309,10 @@ def test_what_is_kept_off_the_disk_goes_on_with_its_standby(tmp_path):
         wait_elsewhere(cluster, owner.id)
         cluster.worker(place(cluster)[0]).kill()
         owner.start()
-        assert [e["why"] for e in wait_until(lambda: cluster.events_of("state_lost"), 30, "it to begin anew")] == ["the worker that had it is gone"]
+        assert [e["why"] for e in wait_until(lambda: cluster.events_of("state_lost"), 30, "the state reset")] == ["the worker that had the state is unavailable"]
 
 
-def test_a_journal_that_begins_anew_beside_a_standby_has_the_results_that_wait_for_it(tmp_path):
+def test_journal_compaction_keeps_outputs_that_wait_for_the_standby(tmp_path):
     with disks(Cluster(coordinators=1, workers=2), tmp_path) as cluster:
         deploy(cluster, SUMS)
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"])
@@ -311,7 +325,7 @@ def test_a_journal_that_begins_anew_beside_a_standby_has_the_results_that_wait_f
         assert results.wait_distinct(LARGE)
         assert next((tmp_path / owner.id).glob("*.journal")).stat().st_size < LARGE * LARGE_BYTES / 2
         heir.kill()
-        wait_until(lambda: standby(cluster)["worker_id"] is None, 30, "nobody to follow it")
+        wait_until(lambda: standby(cluster)["worker_id"] is None, 30, "the standby to be removed")
         owner.kill()
         owner.start()
         source.publish(5).close()

@@ -1,5 +1,7 @@
-"""What remembers, beside a broker that restarts, forgets or lets messages expire, and above its limit: results stay right, or the log says what is
-missing and what to do. Bad links, standbys and disks: tests/api/follow_test.py."""
+"""Tests stateful pipelines with broker restarts, lost sessions, expired messages and state limits.
+
+Either the results stay correct, or the log reports the loss and a fix. Faults of replication links, standbys and disks
+are tested in tests/api/follow_test.py."""
 import json
 import subprocess
 
@@ -18,9 +20,10 @@ def series(worker, name):
     return sum(float(line.rsplit(" ", 1)[1]) for line in worker.api.get("/metrics").body.decode().splitlines() if line.startswith(name + "{"))
 
 
-@pytest.mark.parametrize("forgets", [False, True], ids=["in order", "killed"])
-def test_windows_outlive_their_broker(forgets):
-    """One that is killed forgets the session, and the packet ids in it. Then the owner dies: its standby has followed all of that."""
+@pytest.mark.parametrize("forgets", [False, True], ids=["graceful", "killed"])
+def test_windows_survive_a_broker_restart(forgets):
+    """A killed broker loses the session and its packet ids. The test then kills the primary to check that the standby
+    stayed consistent."""
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy(cluster, EXACT)
         results, source = Results(cluster.broker.port, clean=False), Source(cluster.broker.port, ["in/0"])
@@ -33,22 +36,24 @@ def test_windows_outlive_their_broker(forgets):
         publish(105)
         wait_in_sync(cluster)
         if forgets:
-            wait_until(cluster.broker.saved.exists, 30, "the broker to have saved something")
+            wait_until(cluster.broker.saved.exists, 30, "the broker to write its database")
             cluster.broker.process.kill()
             cluster.broker.restart_empty()
         else:
             cluster.broker.restart()
         is_session_lost = forgets or not cluster.broker.saves_sessions
         if is_session_lost:
-            wait_until(lambda: cluster.events_of("session_lost"), 30, "the history to tell it")
-            said = wait_until(lambda: [line for w in cluster.workers for line in w.process.lines if " session_lost " in line], 30, "the log to tell it")
-            assert "let the broker save its sessions" in said[0]
+            wait_until(lambda: cluster.events_of("session_lost"), 30, "the session_lost event")
+            said = wait_until(lambda: [line for w in cluster.workers for line in w.process.lines if " session_lost " in line], 30, "the session_lost log line")
+            assert "enable session persistence at the broker" in said[0]
 
-        def is_back():                   # one whose broker is away for 5 s is moved, and its successor connects for the first time
+        # After a broker outage of 5 s, the pipeline may migrate. The new worker's first connection does not count as a
+        # reconnect.
+        def is_back():
             worker, status = place(cluster)
             has_reconnected = sum(series(w, "perun_pipeline_mqtt_reconnects_total") for w in cluster.workers) > 0
             return status == "Running" and (has_reconnected or (cluster.broker.starts_slowly and worker != owner.id))
-        wait_until(is_back, 30, "the pipeline to be back")
+        wait_until(is_back, 30, "the pipeline to reconnect")
         source.wait_connected()
         results.wait_acknowledged()
         publish(103)
@@ -61,7 +66,7 @@ def test_windows_outlive_their_broker(forgets):
         assert len(cluster.events_of("session_lost")) == is_session_lost
 
 
-def test_inputs_that_expire_at_the_broker_are_told_by_their_numbers():
+def test_expired_inputs_are_reported_as_a_sequence_gap():
     program = ('stream Fives = SensorReading.from(mq, topic: "in/0", sequence: "seq").window(5).aggregate(first: first(seq), seq: last(seq), sum: sum(seq))'
                '.to(mq, topic: "out/fives", qos: 2)\n')
     with Cluster(coordinators=1, workers=1) as cluster:
@@ -77,12 +82,13 @@ def test_inputs_that_expire_at_the_broker_are_told_by_their_numbers():
             asked = subprocess.run(["mosquitto_sub", "-p", str(cluster.broker.port), "-t", "clock/a", "-t", "clock/b", "-C", "1"], capture_output=True, check=True)
             return json.loads(asked.stdout)["seq"] == 0
         worker.process.freeze()
-        source.publish(20).wait_acked()                  # as many as the broker has under way: what follows waits there
+        source.publish(20).wait_acked()  # Fill the in-flight window, so that later messages queue at the broker.
         for seq in (25, 26, 27):
             publish("in/0", seq, "-D", "publish", "message-expiry-interval", "1")
-        publish("clock/a", 1, "-r", "-D", "publish", "message-expiry-interval", "2")      # it counts whole seconds
+        # This retained message serves as a timer. It lasts 2 s because the broker tracks expiry in whole seconds.
+        publish("clock/a", 1, "-r", "-D", "publish", "message-expiry-interval", "2")
         publish("clock/b", 0, "-r")
-        wait_until(has_expired, 30, "that time to pass at the broker", every=0.2)
+        wait_until(has_expired, 30, "the messages to expire at the broker", every=0.2)
         worker.process.thaw()
         source.close()
         for seq in range(28, 33):
@@ -94,8 +100,8 @@ def test_inputs_that_expire_at_the_broker_are_told_by_their_numbers():
         assert [r["first"] for r in results.results["out/fives"]] == [0, 5, 10, 15, 20, 28]
 
 
-def test_a_state_above_its_limit_is_cut_alike_on_both_workers_and_that_is_told():
-    """Each of 64 operators has 4 MiB."""
+def test_primary_and_standby_evict_the_same_entries_at_the_state_limit():
+    """Each of the 64 operators may use 4 MiB."""
     held = "".join(f'stream Held{n} = Big.from(mq, topic: "big/{n}").partition_by(dev).window(2).select(seq, size: len(pad)).to(mq, topic: "out/fives", qos: 2)\n'
                    for n in range(64))
     with Cluster(coordinators=1, workers=2) as cluster:
@@ -114,7 +120,7 @@ def test_a_state_above_its_limit_is_cut_alike_on_both_workers_and_that_is_told()
         assert results.wait_distinct(2)
         owner.kill()
         wait_elsewhere(cluster, owner.id)
-        for dev, seq in ((0, 101), (58, 102)):           # the oldest was forgotten, a recent one was not
+        for dev, seq in ((0, 101), (58, 102)):  # Device 0 was evicted, but the more recent device 58 was not.
             publish(dev, seq)
         assert results.wait_distinct(4)
         results.close()

@@ -1,5 +1,7 @@
-"""What the operators of a pipeline remember, over planned moves and deaths. Every result is compared with ==: one input lost or doubled would
-shift all windows behind it. PERUN_MOVES sets how many moves (12)."""
+"""Tests operator state across migrations, updates and crashes.
+
+All results are compared exactly, because one lost or duplicated input would shift every later window. PERUN_MOVES sets
+the number of migrations (default 12)."""
 import json
 import os
 import signal
@@ -24,7 +26,7 @@ stream Long = In.window({LONG}, sliding: 5).aggregate(seq: last(seq), sum: sum(s
 
 
 class Results(Sink):
-    """Also keeps what the results say, in their order."""
+    """A Sink that also records the fields of each result in arrival order."""
 
     def __init__(self, port, **options):
         self.results = {"out/fives": [], "out/long": []}
@@ -43,7 +45,7 @@ def expected(events):
 
 
 def finish(source, results):
-    """No more inputs; when nothing comes any more: what should have come."""
+    """Stops publishing, waits for the remaining outputs and returns the expected results."""
     source.close()
     wanted = expected(source.sent)
     results.wait_distinct(sum(len(of_topic) for of_topic in wanted.values()))
@@ -85,14 +87,14 @@ def migrate(cluster):
 
 
 def update(cluster):
-    """A comment more: the program is the same, but each instance begins anew."""
+    """Restarts the pipeline with an update that changes only a comment."""
     version = cluster.api().get("pipeline-groups/g").json["version"]
     spec = {"name": "g", "pipelines": [{"name": "p", "source": PROGRAM + f"# version {version + 1}\n"}]}
     answer = cluster.api().put("pipeline-groups/g?wait=9", spec)
     assert answer.json["status"] == "running" and answer.json["version"] == version + 1, answer
 
 
-def test_planned_moves_hand_the_state_over():
+def test_drains_migrations_and_updates_preserve_state():
     with Cluster(coordinators=3, workers=3, key="secret") as cluster:
         deploy(cluster)
         results = Results(cluster.broker.port)
@@ -106,17 +108,17 @@ def test_planned_moves_hand_the_state_over():
 
 
 def once(results):
-    """Each result where it came first."""
+    """Removes duplicates from the results, keeping the first occurrence."""
     return {topic: [json.loads(r) for r in dict.fromkeys(json.dumps(r) for r in of_topic)] for topic, of_topic in results.items()}
 
 
 def as_promised(results, qos, broker):
-    """As they came where none may come twice."""
+    """Removes duplicates from the results, unless exactly-once delivery applies."""
     return results if qos == 2 and broker.has_qos_2 else once(results)
 
 
 def differences(results, wanted):
-    """What is wrong, a text for each topic."""
+    """Returns a description of the mismatch for each topic whose results are not as expected."""
     found = []
     for topic, right in wanted.items():
         came, right = ([json.dumps(r) for r in of_topic] for of_topic in (results[topic], right))
@@ -128,13 +130,13 @@ def differences(results, wanted):
 
 
 class Alone:
-    """A worker without coordinators, and its broker."""
+    """A standalone worker with a state directory, and its broker."""
 
     def __init__(self, folder):
         self.folder = folder
         self.broker = Broker(folder).start()
         self.worker, self.api = self._process()
-        wait_until(lambda: self.api.get("/health").status == 200, 20, "the worker to answer")
+        wait_until(lambda: self.api.get("/health").status == 200, 20, "the worker to respond")
         program = f'connector mq = mqtt(host: "127.0.0.1", port: {self.broker.port})\n' + PROGRAM
         assert self.api.post("/api/v1/pipelines", {"name": "p", "source": program}).status == 201
         self.wait_running()
@@ -147,7 +149,7 @@ class Alone:
         self.broker.stop()
 
     def _process(self):
-        argv = [binary(), "server", "--port", free_port(), "--worker-id", "alone", "--workdir", self.folder, "--state-dir", self.folder / "state"]
+        argv = [binary(), "worker", "--port", free_port(), "--worker-id", "alone", "--workdir", self.folder, "--state-dir", self.folder / "state"]
         worker = Process("alone", argv, self.folder)
         worker.start()
         return worker, Api(f"http://127.0.0.1:{argv[3]}", None, prefix="/api/v1/pipelines/")
@@ -159,87 +161,89 @@ class Alone:
         def inflight():
             lines = self.api.get("/metrics").body.decode().splitlines()
             return [float(line.rsplit(" ", 1)[1]) for line in lines if line.startswith("perun_pipeline_mqtt_inflight_messages{")]
-        wait_until(lambda: inflight() == [0.0], 20, "the broker to have all results")
-        # Its journal hears of that later in the same turn of the pipeline's thread. A checkpoint is read behind that turn, and writes nothing.
+        wait_until(lambda: inflight() == [0.0], 20, "the broker to acknowledge all results")
+        # The pipeline thread writes the acks to the journal later in the same loop iteration. A checkpoint request
+        # waits for that iteration to finish and does not modify the journal.
         pipeline_id = self.api.get("/api/v1/pipelines").json["pipelines"][0]["id"]
         assert self.api.post(f"{pipeline_id}/checkpoint").status == 200
 
-    def end(self, is_killed=True):
+    def stop_worker(self, is_killed=True):
         if is_killed:
             self.worker.kill()
         else:
             assert self.worker.terminate() == 0
 
     def start(self):
-        """Goes on from what is on its disk."""
+        """Starts a new worker process, which resumes from the state directory."""
         self.worker, self.api = self._process()
         self.wait_running()
 
 
-def test_a_result_that_the_broker_has_comes_once_however_often_its_worker_dies(tmp_path):
+def test_acknowledged_result_is_not_republished_after_a_crash(tmp_path):
     with Alone(tmp_path) as alone:
         results, source = Results(alone.broker.port), Source(alone.broker.port, ["in/0"])
         for number in range(1, 4):
             source.publish(5)
             assert results.wait_distinct(number)
             alone.wait_settled()
-            alone.end()
+            alone.stop_worker()
             alone.start()
         wanted = finish(source, results)
         assert differences(results.results, wanted) == []
 
 
 def spoil(journal):
-    """A bit in the middle of what came since the state."""
+    """Flips a bit in a journal record after the snapshot."""
     content = bytearray(journal.read_bytes())
     content[-300] ^= 1
     journal.write_bytes(content)
 
 
 def cut_power(journal):
-    """The head tells of another start of the machine, and what had not reached the disk reads as zeros."""
+    """Simulates a power failure by changing the boot id in the journal header and appending zeros for the unsynced
+    data."""
     content = bytearray(journal.read_bytes())
     content[16:52] = b"0" * 36
     journal.write_bytes(content + bytes(4096))
 
 
-@pytest.mark.parametrize("damage, why", [(spoil, "its journal is damaged: the inputs from there on are missing"),
-                                         (cut_power, "the machine went down, and with it up to a second of inputs")])
-def test_what_a_disk_has_lost_is_said(tmp_path, damage, why):
+@pytest.mark.parametrize("damage, why", [(spoil, "the journal is damaged; the inputs after the damaged block are missing"),
+                                         (cut_power, "the machine restarted; up to 1 s of inputs may be missing")])
+def test_journal_damage_is_logged(tmp_path, damage, why):
     with Alone(tmp_path) as alone:
         results, source = Results(alone.broker.port), Source(alone.broker.port, ["in/0"])
         source.publish(10).close()
         assert results.wait_distinct(2)
-        alone.end()
+        alone.stop_worker()
         damage(next((tmp_path / "state").glob("*.journal")))
         alone.start()
         assert f'cause="{why}"' in alone.worker.wait_line(" state_lost ")
         results.close()
 
 
-def test_a_state_dir_belongs_to_one_worker(tmp_path):
+def test_state_directory_cannot_be_shared(tmp_path):
     with Alone(tmp_path) as alone:
         second = Process("second", [*alone.worker.argv[:3], free_port(), *alone.worker.argv[4:]], tmp_path)
         second.start()
         assert second.wait() != 0
-        assert "another worker uses it: give each its own --state-dir" in second.wait_line("cannot")
+        assert "the directory is in use by another worker; give each worker its own --state-dir" in second.wait_line("cannot")
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_a_worker_without_coordinators_goes_on_where_it_ended(tmp_path, is_killed):
+def test_standalone_worker_resumes_after_a_restart(tmp_path, is_killed):
     with Alone(tmp_path) as alone:
         results = Results(alone.broker.port)
         source = Source(alone.broker.port, ["in/0"]).start(RATE)
         for _ in range(4):
             results.wait_distinct(results.distinct() + RATE // 5)
-            alone.end(is_killed)
+            alone.stop_worker(is_killed)
             alone.start()
         wanted = finish(source, results)
         assert source.sent > LONG and differences(once(results.results) if is_killed else results.results, wanted) == []
 
 
 @pytest.mark.parametrize("qos", [1, 2])
-def test_the_only_worker_of_a_cluster_dies_and_nothing_is_forgotten(tmp_path, qos):
+def test_state_survives_a_crash_of_the_only_worker(tmp_path, qos):
     with Cluster(coordinators=1, workers=1, worker_flags=["--state-dir", tmp_path / "state"]) as cluster:
         deploy(cluster, PROGRAM.replace(")\n", f", qos: {qos})\n"))
         results = Results(cluster.broker.port, qos=qos)
@@ -256,7 +260,7 @@ def test_the_only_worker_of_a_cluster_dies_and_nothing_is_forgotten(tmp_path, qo
 BEAT = 'stream Beat = timer(100ms).emit(seq: (prev(seq) ?? 0) + 1, first: to_int(event_time())).to(mq, topic: "out/fives")\n'
 
 
-def test_a_timer_goes_on_over_planned_moves():
+def test_timer_continues_across_migrations():
     with Cluster(coordinators=1, workers=2) as cluster:
         cluster.add_mqtt_connector()
         results = Results(cluster.broker.port)
@@ -275,8 +279,8 @@ def test_a_timer_goes_on_over_planned_moves():
 AWAY = 'stream Fives = SensorReading.from(mq, topic: "in/0").window(5).aggregate(first: first(seq), seq: last(seq), sum: sum(seq)).to(away, topic: "out/fives")\n'
 
 
-def test_results_that_wait_for_their_sink_are_handed_over(tmp_path):
-    """Their inputs are in the state and acknowledged: nobody could make them again."""
+def test_pending_outputs_are_transferred_in_a_migration(tmp_path):
+    """The inputs are already acknowledged and part of the state, so the pending outputs could not be recomputed."""
     sink = Broker(tmp_path, name="sink").start()
     with Cluster(coordinators=1, workers=2) as cluster:
         cluster.add_mqtt_connector("away", port=str(sink.port))
@@ -284,10 +288,10 @@ def test_results_that_wait_for_their_sink_are_handed_over(tmp_path):
         results = Results(sink.port, clean=False)
         source = Source(cluster.broker.port, ["in/0"]).publish(5)
         assert results.wait_distinct(1)
-        results.wait_acknowledged()              # else the broker sends it again, after its restart
+        results.wait_acknowledged()  # Otherwise, the broker would redeliver the result after its restart.
         sink.process.terminate()
         source.publish(23)
-        wait_until(lambda: sum(p["events_in"] for p in cluster.api().get("metrics").json["pipelines"]) == 28, 30, "the inputs to be taken")
+        wait_until(lambda: sum(p["events_in"] for p in cluster.api().get("metrics").json["pipelines"]) == 28, 30, "the inputs to be processed")
         old = place(cluster)[0]
         assert cluster.api().post(f"workers/{old}/drain?wait=9", {}).json["status"] == "drained"
         sink.start()
@@ -304,8 +308,8 @@ SILENT = 'stream Idle = Nobody.from(mq, topic: "in/none").window(5).aggregate(n:
 STATELESS = 'stream Hot = SensorReading.from(mq, topic: "in/0").where(temperature > 50.0).to(mq, topic: "out/hot")\n'
 
 
-def test_without_a_standby_a_death_loses_the_state_and_says_so_once():
-    """The results begin anew with whole windows; who remembered nothing has lost nothing."""
+def test_crash_without_a_standby_reports_one_state_reset():
+    """The pipeline restarts with empty windows. Pipelines that held no state must not report a loss."""
     with Cluster(coordinators=3, workers=2) as cluster:
         cluster.add_mqtt_connector()
         home = cluster.workers[0].id
@@ -316,8 +320,8 @@ def test_without_a_standby_a_death_loses_the_state_and_says_so_once():
         results = Results(cluster.broker.port)
         source = Source(cluster.broker.port, ["in/0"]).publish(13)
         taken = 'perun_pipeline_events_in_total{group="g",pipeline="p"} 13\n'
-        wait_until(lambda: taken in cluster.worker(home).api.get("/metrics").body.decode(), 30, "all inputs to be taken")
-        wait_until(lambda: states(cluster, "has_state")["p"], 30, "the coordinators to know that it remembers something")
+        wait_until(lambda: taken in cluster.worker(home).api.get("/metrics").body.decode(), 30, "all inputs to be processed")
+        wait_until(lambda: states(cluster, "has_state")["p"], 30, "the pipeline to report state")
         assert results.wait_distinct(2)
         cluster.worker(home).kill()
         cluster.workers[1].start()
@@ -327,10 +331,11 @@ def test_without_a_standby_a_death_loses_the_state_and_says_so_once():
         results.wait_quiet()
         results.close()
         fives = results.results["out/fives"]
-        begun = fives[2]["first"]            # the broker may not have read the last acknowledgements of the dead one: those inputs come again
+        # The first new window can start early, because the broker redelivers inputs whose acks were lost in the crash.
+        begun = fives[2]["first"]
         assert 5 <= begun <= 13 and fives == [{"first": at, "seq": at + 4, "sum": 5 * at + 10} for at in (0, 5, *range(begun, 21, 5))]
         lost = cluster.events_of("state_lost")
-        assert [(e["subject"]["id"], e["why"]) for e in lost] == [("g/p", "the worker that had it is gone")]
+        assert [(e["subject"]["id"], e["why"]) for e in lost] == [("g/p", "the worker that had the state is unavailable")]
         assert states(cluster, "states_lost") == {"p": 1, "silent": 0, "stateless": 0}
         assert "perun_cluster_states_lost_total 1\n" in cluster.wait_leader().api.get("/metrics").body.decode()
 
@@ -341,13 +346,13 @@ stream Fives = In.partition_by(dev).window(5).aggregate(first: first(n), seq: la
 """
 
 
-def test_replicas_remember_by_their_partition_key_or_are_refused():
+def test_stateful_replicas_must_use_the_partition_key():
     with Cluster(coordinators=1, workers=3) as cluster:
         cluster.add_mqtt_connector()
         api, pipeline = cluster.api(), {"name": "p", "replicas": 3, "partition_key": "dev"}
         refused = api.post("pipeline-groups", {"name": "g", "pipelines": [{**pipeline, "source": KEYED.replace("partition_by(dev).", "")}]})
         assert refused.status == 422 and refused.json["code"] == "invalid_vpl", refused
-        assert [(d["code"], d["line"], d["column"], d["hint"]) for d in refused.json["diagnostics"]] == [("E101", 3, 19, "`.partition_by(dev)`")]
+        assert [(d["code"], d["line"], d["column"], d["hint"]) for d in refused.json["diagnostics"]] == [("E101", 3, 19, "add `.partition_by(dev)`")]
         assert api.post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{**pipeline, "source": KEYED}]}).json["status"] == "running"
         results = Results(cluster.broker.port)
         source = Source(cluster.broker.port, ["in/keyed"])
@@ -369,18 +374,18 @@ def test_replicas_remember_by_their_partition_key_or_are_refused():
         assert cluster.events_of("state_lost") == []
 
 
-def test_an_update_keeps_what_the_streams_that_stay_remember():
+def test_update_keeps_the_state_of_unchanged_streams():
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster)
         results = Results(cluster.broker.port)
         source = Source(cluster.broker.port, ["in/0"]).publish(8)
         assert results.wait_distinct(1)
-        wait_until(lambda: states(cluster, "has_state")["p"], 30, "the coordinators to know that it remembers something")
+        wait_until(lambda: states(cluster, "has_state")["p"], 30, "the pipeline to report state")
         changed = PROGRAM.replace("sliding: 5", "sliding: 10") + 'stream More = In.window(3).aggregate(n: count()).to(mq, topic: "out/more")\n'
         answer = cluster.api().put("pipeline-groups/g?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": changed}]})
         assert answer.json["status"] == "running"
-        notes = [d for d in answer.json["diagnostics"] if "remember" in d["message"]]
-        assert [(d["severity"], d["pipeline"], d["message"]) for d in notes] == [("warning", "p", "`Long` begins anew: it remembers nothing of before")]
+        notes = [d for d in answer.json["diagnostics"] if "state" in d["message"]]
+        assert [(d["severity"], d["pipeline"], d["message"]) for d in notes] == [("warning", "p", "the state of `Long` is reset by this update")]
         source.publish(2).close()
         assert results.wait_distinct(2)
         results.close()
@@ -388,16 +393,16 @@ def test_an_update_keeps_what_the_streams_that_stay_remember():
         assert [e["why"] for e in cluster.events_of("state_lost")] == ["the update changed Long"]
 
 
-def test_operators_show_what_they_remember():
+def test_operator_statistics_include_state_size():
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster)
         Source(cluster.broker.port, ["in/0"]).publish(12).close()
 
-        def window_of_fives():           # its numbers are of different moments: what it remembers is measured at the end of a batch
+        def window_of_fives():  # The state size is measured at the end of a batch, so it can lag behind the counters.
             operators = cluster.api().get("pipelines/g/p").json["operators"] or []
             counted = (o for o in operators if o["stream"] == "Fives" and (o["events_in"], o["events_out"], o["partitions"]) == (12, 2, 1))
             return next((o for o in counted if o["state_bytes"] > 0), None)
-        shown = wait_until(window_of_fives, 10, "the numbers of the operator")
+        shown = wait_until(window_of_fives, 10, "the operator statistics")
         assert shown.pop("state_bytes") > 0
         assert shown == {"stream": "Fives", "operator": "window", "position": 1, "line": 3, "events_in": 12, "events_out": 2,
                          "partitions": 1, "evicted": 0, "late": 0}
@@ -410,7 +415,7 @@ def test_operators_show_what_they_remember():
         assert described.returncode == 0 and heads.split() == ["STREAM", "OPERATOR", "IN", "OUT", "PARTITIONS", "STATE_BYTES"], described
 
 
-def test_describe_tells_how_many_events_were_late():
+def test_describe_shows_the_number_of_late_events():
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, 'stream In = Reading.from(mq, topic: "in/0", time: ts).to(mq, topic: "out/all")\n'
                         'stream Other = Other.from(mq, topic: "in/other", time: ts).to(mq, topic: "out/all")\n')
@@ -420,7 +425,7 @@ def test_describe_tells_how_many_events_were_late():
             event = {"event_type": "Other" if topic == "in/other" else "Reading", "ts": begin_ms + ms}
             source.client.publish(topic, json.dumps(event), qos=1).wait_for_publish(20)
 
-        def counted():                   # operators count at once, the pipeline at the end of a batch
+        def counted():  # Operator counters are updated immediately, but pipeline counters only at the end of a batch.
             pipeline = cluster.api().get("pipelines/g/p").json
             return pipeline["events_late"], [(o["stream"], o["operator"], o["events_in"], o["events_out"], o["late"]) for o in pipeline["operators"] or []]
         wanted = 2, [("In", "from", 4, 2, 2), ("Other", "from", 1, 1, 0)]
@@ -430,8 +435,8 @@ def test_describe_tells_how_many_events_were_late():
         source.close()
 
 
-def test_a_state_of_several_pieces_is_handed_over_whole():
-    """15 MB of held events: each answer of the former worker has 8 MiB at most."""
+def test_large_state_is_transferred_in_several_chunks():
+    """The window holds 15 MB of events, and the previous worker sends at most 8 MiB per response."""
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy(cluster, 'stream Held = Big.from(mq, topic: "in/0").window(150).select(seq, size: len(pad)).to(mq, topic: "out/fives")\n')
         results = Results(cluster.broker.port)
@@ -441,7 +446,7 @@ def test_a_state_of_several_pieces_is_handed_over_whole():
             for n in numbers:
                 source.client.publish("in/0", json.dumps({"event_type": "Big", "seq": n, "pad": chr(65 + n % 26) * 100000}), qos=1)
         publish(range(149))
-        wait_until(lambda: {o["events_in"] for o in cluster.api().get("pipelines/g/p").json["operators"] or []} == {149}, 30, "all to be held")
+        wait_until(lambda: {o["events_in"] for o in cluster.api().get("pipelines/g/p").json["operators"] or []} == {149}, 30, "all events to be in the window")
         migrate(cluster)
         publish([149])
         assert results.wait_distinct(150)
@@ -460,8 +465,8 @@ stream Other = In.where(seq > %d).emit(seq)
 '''
 
 
-def test_an_update_of_one_stream_leaves_the_others_what_they_remember():
-    """Also the events that wait for their time, which are acknowledged, and what was looked up."""
+def test_update_keeps_event_time_buffers_and_lookup_tables():
+    """Events that wait for the watermark are already acknowledged, so they must survive an update of another stream."""
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, TIMED % 1)
         sink = Sink(cluster.broker.port, ["out/all", "out/fives"])
@@ -484,8 +489,9 @@ def test_an_update_of_one_stream_leaves_the_others_what_they_remember():
         source.disconnect()
 
 
-def test_events_that_wait_for_their_time_come_out_whatever_an_update_changes_around_them():
-    """Another source in front, and one replica less: what waits there runs before it goes."""
+def test_buffered_events_survive_a_new_source_and_a_scale_down():
+    """The update inserts a source and removes a replica. The removed replica must process its buffered events before it
+    stops."""
     waiting = 'stream In = Reading.from(mq, topic: "in/0", time: ts, allowed_lateness: 5s).emit(seq).to(mq, topic: "out/all")\n'
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy(cluster, waiting, replicas=2)
@@ -500,7 +506,7 @@ def test_events_that_wait_for_their_time_come_out_whatever_an_update_changes_aro
         other = 'stream Other = Door.from(mq, topic: "doors", time: ts, allowed_lateness: 5s)\n'
         spec = {"name": "g", "pipelines": [{"name": "p", "source": other + waiting, "replicas": 1}]}
         assert cluster.api().put("pipeline-groups/g?wait=9", spec).json["status"] == "running"
-        wait_until(lambda: len(cluster.placements()) == 1, 30, "the replica to go")
+        wait_until(lambda: len(cluster.placements()) == 1, 30, "the replica to be removed")
         publish(20, begin_ms + 30000)
         assert sink.wait_distinct(20)
         sink.wait_quiet()
@@ -510,8 +516,8 @@ def test_events_that_wait_for_their_time_come_out_whatever_an_update_changes_aro
         source.disconnect()
 
 
-def test_a_worker_that_is_asked_to_end_hands_over_what_it_remembers():
-    """Whichever coordinator it says that to."""
+def test_worker_hands_over_its_state_on_sigterm():
+    """The handover must work regardless of which coordinator the worker is connected to."""
     with Cluster(coordinators=3, workers=3) as cluster:
         deploy(cluster)
         results = Results(cluster.broker.port)

@@ -1,4 +1,7 @@
-"""A mosquitto as it comes has Nagle's algorithm on: it sends no input before TCP has acknowledged its last PUBACK, which a kernel puts off for 40 ms."""
+"""Tests latency with Mosquitto's default settings, which enable Nagle's algorithm.
+
+The broker does not send the next input until TCP has acknowledged its last PUBACK. A delayed ACK would therefore add 40
+ms."""
 import contextlib
 import queue
 import socket
@@ -14,12 +17,13 @@ from tests.harness.process import PATIENCE_S, Process
 
 PAIRS = 60
 DELAYED_ACK_S = 0.03
-LONG_ID = "i" * 300                       # paho cuts the lines of its trace, which tell its sockets
+LONG_ID = "i" * 300  # perun finds Paho's sockets in its trace output. A long client id makes Paho truncate those lines.
 
 
 @contextlib.contextmanager
 def round_trips(folder, name, setting, client):
-    """A function that sends one event through a broker with this setting and perun, and returns the seconds until it is back."""
+    """Starts perun and a broker with `setting`. Yields a function that returns the round-trip time of one event in
+    seconds."""
     broker, arrived, subscribed = Broker(folder, name=name), queue.Queue(), threading.Event()
     broker.config.write_text(f"listener {broker.port} 127.0.0.1\nallow_anonymous true\nlog_dest stderr\n{setting}\n")
     broker.start()
@@ -46,8 +50,10 @@ def round_trips(folder, name, setting, client):
 
 
 @pytest.mark.parametrize("client", ["native", "paho"])
-def test_events_wait_no_longer_than_with_a_broker_that_sends_at_once(tmp_path, client):
-    """No time is judged, only the two against each other: a busy machine holds up either as often, a delayed acknowledgement always the same one."""
+def test_nagle_at_the_broker_adds_no_latency(tmp_path, client):
+    """Compares two brokers instead of checking absolute times. Machine load affects both equally, but delayed ACKs
+    affect only the default broker."""
     with round_trips(tmp_path, "stock", "", client) as stock, round_trips(tmp_path, "tuned", "set_tcp_nodelay true", client) as tuned:
-        pairs = [[[through(), through()][1] for through in (stock, tuned)] for _ in range(PAIRS)]      # the one behind an answer
+        # Measure the second event, which directly follows a PUBACK.
+        pairs = [[[through(), through()][1] for through in (stock, tuned)] for _ in range(PAIRS)]
     assert sum(slow - quick > DELAYED_ACK_S for slow, quick in pairs) < PAIRS * 3 // 4, pairs

@@ -1,4 +1,4 @@
-"""Coordinators that ask everybody for a certificate: workers, client commands and each other; and certificates that are renewed while all run."""
+"""Tests mTLS between coordinators, workers and the CLI, and certificate renewal without a restart."""
 import json
 import os
 import re
@@ -22,7 +22,7 @@ def openssl(folder, *argv):
 
 
 def sign(folder, name):
-    """Replaces the certificate `name` by a new one of the authority, as a renewal does."""
+    """Issues a new certificate `name` from the test CA and replaces any existing files, as a renewal does."""
     openssl(folder, "req", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", f"{name}.key.new", "-out", f"{name}.csr",
             "-subj", f"/CN={name}", "-addext", ADDRESS)
     openssl(folder, "x509", "-req", "-in", f"{name}.csr", "-CA", "ca.crt", "-CAkey", "ca.key", "-CAcreateserial", "-days", 9, "-copy_extensions", "copy",
@@ -46,17 +46,17 @@ def folder(tmp_path):
 
 @pytest.fixture
 def group(folder):
-    """URLs and processes of three coordinators and a worker."""
+    """Starts three coordinators and a worker with mTLS. Yields the coordinator URLs and all processes."""
     ports = [free_port(2) for _ in range(3)]
     urls = [f"https://127.0.0.1:{port}" for port in ports]
     server = ["--tls-cert", "server.crt", "--tls-key", "server.key", "--tls-ca-cert", "ca.crt"]
     client = ["--tls-ca-cert", "ca.crt", "--tls-client-cert", "client.crt", "--tls-client-key", "client.key"]
     processes = [Process(f"c{n + 1}", [binary(), "coordinator", "--port", port, "--raft-node-id", n + 1, "--raft-peers", ",".join(urls), "--data-dir",
                                        f"d{n + 1}", *server, *PATIENT], folder, cwd=folder) for n, port in enumerate(ports)]
-    processes.append(Process("w1", [binary(), "server", "--port", 0, "--worker-id", "w1", "--coordinator", urls[0], *client, *PATIENT], folder, cwd=folder))
+    processes.append(Process("w1", [binary(), "worker", "--port", 0, "--worker-id", "w1", "--coordinator", urls[0], *client, *PATIENT], folder, cwd=folder))
     for process in processes[:3]:
         process.start()
-    processes[0].wait_line("leader_changed", timeout=60)         # without a leader it would send the worker away again
+    processes[0].wait_line("leader_changed", timeout=60)  # A coordinator without a leader would disconnect the worker.
     processes[3].start()
     yield urls, processes
     for process in processes:
@@ -68,7 +68,7 @@ def get(folder, what, url, *flags):
     return subprocess.run(argv, cwd=folder, capture_output=True, text=True, timeout=60, check=False)
 
 
-def test_everybody_shows_a_certificate_and_stays_connected(folder, group):
+def test_mtls_is_required_and_connections_stay_open(folder, group):
     urls, processes = group
     mine = ["--tls-client-cert", "client.crt", "--tls-client-key", "client.key"]
 
@@ -78,14 +78,14 @@ def test_everybody_shows_a_certificate_and_stays_connected(folder, group):
     for url in urls:
         wait_until(lambda u=url: is_whole(u), 60, f"three members on {url}")
     refused = get(folder, "members", urls[0])
-    assert refused.returncode != 0 and refused.stderr.startswith(f"perun: {urls[0]}: the peer asks for a certificate; see --tls-ca-cert, "), refused
+    assert refused.returncode != 0 and refused.stderr.startswith(f"perun: {urls[0]}: the peer requires a client certificate; check --tls-ca-cert and "), refused
     port = re.search(r"port=(\d+)", processes[3].wait_line("listening")).group(1)
 
     def heartbeats():
         with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=10) as answer:
             return sum(float(line.split()[-1]) for line in answer.read().decode().splitlines()
                        if line.startswith("perun_worker_heartbeats_total") and 'result="ok"' in line)
-    wait_until(lambda: heartbeats() >= 12, 120, "a dozen heartbeats, one a second, over one connection")
+    wait_until(lambda: heartbeats() >= 12, 120, "12 heartbeats")
     assert sum("identified via WebSocket" in line for line in processes[3].lines) == 1
 
 
@@ -111,7 +111,7 @@ def test_renewed_certificates_are_served_without_a_restart(folder, group):
     assert sorted(use for use, _ in ends) == ["client", "server"] and all(float(end) > time.time() for _, end in ends), ends
 
 
-def test_coordinators_that_do_not_trust_each_others_certificate_say_so_once_and_keep_their_leader(folder):
+def test_untrusted_peer_certificate_is_logged_once_and_the_leader_is_kept(folder):
     ports = [free_port(2) for _ in range(3)]
     flags = ["--raft-peers", ",".join(f"https://127.0.0.1:{port}" for port in ports), "--tls-cert", "server.crt", "--tls-key", "server.key"]
     processes = {n: Process(f"c{n}", [binary(), "coordinator", "--port", port, "--raft-node-id", n, "--data-dir", f"d{n}", *flags, *coordinators_test.PATIENT],

@@ -1,4 +1,5 @@
-"""perun trace: what it says of live inputs is what `perun simulate --why` says of the same ones, wherever the pipeline runs meanwhile."""
+"""Tests `perun trace`. Its explanations must match `perun simulate --why`, and it must follow a pipeline across
+workers."""
 import fcntl
 import json
 import os
@@ -29,11 +30,11 @@ stream Jumps = Reading.from(mq, topic: "in/+").where(prev(celsius) == null or ce
 FILTER = PROGRAM.split("stream Sums")[0]
 INPUTS = ['{"celsius":81,"ok":true}', '{"celsius":72}', "no JSON", '{"event_type":"Other"}', '{"celsius":95,"ok":false}', '{"celsius":82,"ok":true}', '["list"]', "{}"]
 FATE = re.compile(r"event \d+: (.*)")
-OPENING = r"g/p runs on (w\d), version 1, 0 inputs a second\. Ctrl-C sums up\."
+OPENING = r"g/p is running on (w\d), version 1, 0 inputs/s\. Press Ctrl-C for a summary\."
 
 
 class Tracing:
-    """`with Tracing(cluster, "g", "p") as trace:`; the pipeline is traced when it begins."""
+    """Context manager that runs `perun trace` with the given arguments and reads its output."""
 
     def __init__(self, cluster, *argv):
         self.child = subprocess.Popen([binary(), "trace", *argv, "--server", ",".join(cluster.peer_urls)], stdout=subprocess.PIPE, stderr=subprocess.PIPE,
@@ -50,18 +51,18 @@ class Tracing:
         return [self.child.stdout.readline().rstrip("\n") for _ in range(count)]
 
     def events(self, kind, count):
-        """Of -o json; others are passed over."""
+        """Reads `count` events of the given kind from the JSON output, skipping other kinds."""
         return [json.loads(self.line_with(f'{{"event":"{kind}"')) for _ in range(count)]
 
     def line_with(self, *parts):
         line = ""
         while not any(part in line for part in parts):
             line = self.child.stdout.readline()
-            assert line, "it has ended"
+            assert line, "perun trace exited unexpectedly"
         return line
 
     def end(self):
-        """What it still says after Ctrl-C."""
+        """Sends SIGINT and returns the remaining output lines."""
         self.child.send_signal(2)
         out, errors = self.child.communicate(timeout=30)
         assert self.child.returncode == 0, errors
@@ -69,30 +70,31 @@ class Tracing:
 
 
 def publish(source, payloads):
-    """One after the other: more than 20 at once are not all explained."""
+    """Publishes the payloads one at a time. The trace explains only a sample of a burst of more than 20 inputs."""
     for payload in payloads:
         source.client.publish("in/1", payload, qos=1).wait_for_publish(10)
 
 
 def wait_through(worker, inputs):
-    """Its pipelines together have counted so many, and the broker has their outputs. What is in flight counts as in already."""
+    """Waits until the worker has received `inputs` inputs in total and has nothing in flight. events_in_total alone
+    would not be enough, because it includes in-flight inputs."""
     def sums():
         text = worker.api.get("/metrics").body.decode()
         return [sum(map(int, re.findall(rf"^perun_pipeline_{name}\{{.*\}} (\d+)$", text, re.M)))
                 for name in ("events_in_total", "events_in_flight", "mqtt_inflight_messages")]
-    wait_until(lambda: sums() == [inputs, 0, 0], 30, f"{worker.id} to be through with {inputs} inputs")
+    wait_until(lambda: sums() == [inputs, 0, 0], 30, f"{worker.id} to finish {inputs} inputs")
 
 
 def simulated(folder, program, payloads):
-    """What is said of each input."""
+    """Returns the explanation of each payload from `perun simulate --why`."""
     (folder / "p.vpl").write_text('connector mq = mqtt(host: "127.0.0.1")\n' + program)
     (folder / "events").write_text("".join(f">in/1 {payload}\n" for payload in payloads))
     done = subprocess.run([binary(), "simulate", "--why", "--end", "drop", "-p", folder / "p.vpl", "-e", folder / "events"], capture_output=True, text=True, check=True)
     return [FATE.match(line)[1] for line in done.stderr.splitlines() if FATE.match(line)]
 
 
-@pytest.mark.parametrize("program", [FILTER, PROGRAM], ids=["filter", "memory"])
-def test_live_inputs_end_as_simulated_ones_do(tmp_path, program):
+@pytest.mark.parametrize("program", [FILTER, PROGRAM], ids=["filter", "stateful"])
+def test_trace_matches_simulate(tmp_path, program):
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, program)
         source = Source(cluster.broker.port, [])
@@ -108,10 +110,11 @@ def test_live_inputs_end_as_simulated_ones_do(tmp_path, program):
         assert said[0]["outputs"] == (["out/hot"] if program == FILTER else ["out/hot", "out/jumps"])
         assert "celsius > 80 is false (celsius = 72)" in said[1]["reasons"][0]["text"]
         assert [(s["reasons"][0].get("field"), s["reasons"][0].get("value")) for s in (said[1], said[4], said[7])] == [
-            ("celsius", 72), (None, None), (None, None)]     # `ok` is no number, and the last one has no field
+            # No value is reported for `ok`, which is not a number, or for the empty last input.
+            ("celsius", 72), (None, None), (None, None)]
 
 
-def test_it_goes_on_where_the_pipeline_does_and_sums_up():
+def test_trace_follows_a_failover_and_prints_a_summary():
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy(cluster, FILTER.replace('"in/+"', '"in/+", dead_letter: "dead/in"'))
         source = Source(cluster.broker.port, [])
@@ -119,37 +122,39 @@ def test_it_goes_on_where_the_pipeline_does_and_sums_up():
         with Tracing(cluster, "g") as trace:
             assert re.fullmatch(OPENING, trace.lines(1)[0])[1] == owner.id
             publish(source, ['{"celsius":70}', '{"celsius":99,"ok":true,"note":"\u009b31m"}', '{"celsius": x'])
-            first, second, third = trace.lines(3)
+            first, second, third, third_payload = trace.lines(4)
             assert re.fullmatch(r"\d\d:\d\d:\d\d\.\d{3}", first[:12])
             assert first[12:] == '  no: celsius > 80 is false (celsius = 70)        in/1  {"celsius":70}'
             assert re.match(r"\S+  out: out/hot +in/1  ", second) and "\u009b" not in second
-            assert third[12:] == '  rejected: no JSON at byte 13; sent to dead/in   in/1  {"celsius": x'
-            wait_through(owner, 3)                           # else they come again
+            assert third[12:] == "  rejected: invalid JSON at byte 13; sent to dead/in"
+            assert third_payload[14:] == " " * 48 + 'in/1  {"celsius": x'
+            wait_through(owner, 3)  # Unfinished inputs would be redelivered after the kill.
             owner.kill()
-            assert re.fullmatch(rf"\S+  -- {owner.id} was lost; runs on w\d after \d+ ms --\n", trace.line_with("runs on"))     # before, perhaps, that it waits
+            # Skip any earlier line that reports the pipeline as waiting.
+            assert re.fullmatch(rf"\S+  -- {owner.id} was lost; running on w\d after \d+ ms --\n", trace.line_with("running on"))
             publish(source, ['{"celsius":60}', '{"event_type":"Heartbeat"}', '{}'])
             said = [line[14:] for line in trace.lines(4)]
             assert "celsius = 60" in said[0] and "celsius missing" in said[3]
-            assert said[1:3] == ["not taken: its type is Heartbeat, no stream names it", " " * 48 + 'in/1  {"event_type":"Heartbeat"}']
+            assert said[1:3] == ["not taken: no stream reads event type Heartbeat", " " * 48 + 'in/1  {"event_type":"Heartbeat"}']
             ended = trace.end()
         source.close()
         assert re.fullmatch(r"6 inputs in \d+ s, 6 shown: 1 out, 3 no, 1 not taken, 1 rejected", ended[0])
-        assert ended[1:] == ["    3  line 2  celsius > 80 is false; celsius was 60 to 70, or no number",
-                             "    1          its type is Heartbeat, no stream names it",
-                             "    1          no JSON at byte 13; sent to dead/in",
-                             "a worker or coordinator fell silent: what came there last may be missing here"]
+        assert ended[1:] == ["    3  line 2  celsius > 80 is false; celsius was 60 to 70, or not a number",
+                             "    1          no stream reads event type Heartbeat",
+                             "    1          invalid JSON at byte 13; sent to dead/in",
+                             "a worker or coordinator stopped responding, so some inputs may be missing from this trace"]
 
 
-def test_it_goes_on_at_another_coordinator():
+def test_trace_switches_to_another_coordinator():
     with Cluster(coordinators=3, workers=1, coordinator_flags=GRACE) as cluster:
         deploy(cluster, FILTER)
         source = Source(cluster.broker.port, [])
-        wait_until(lambda: cluster.coordinators[0].api.get("pipelines/g/p").status == 200, 30, "the first coordinator to know it")
+        wait_until(lambda: cluster.coordinators[0].api.get("pipelines/g/p").status == 200, 30, "the first coordinator to list the pipeline")
         with Tracing(cluster, "g", "--fate", "no", "--once", "1") as trace:
             trace.line_with("Ctrl-C")
             cluster.coordinators[0].kill()
-            trace.line_with("-- the coordinator does not answer; trying the others --")
-            trace.line_with("-- runs on w1 --")
+            trace.line_with("-- the coordinator is not responding; trying another coordinator --")
+            trace.line_with("-- running on w1 --")
             publish(source, ['{"celsius":99,"ok":true}', '{"celsius":70}'])
             assert "  no: celsius > 80 " in trace.lines(1)[0] and " 1 shown: " in trace.lines(1)[0] and trace.child.wait(30) == 0
         source.close()
@@ -158,14 +163,14 @@ def test_it_goes_on_at_another_coordinator():
 @pytest.mark.parametrize("columns, colour, wanted", [
     (80, {}, b'  \x1b[32mout: out/hot\x1b[0m' + b" " * 36 + b'in/1  {"celsius":>\r\n'),
     (40, {"NO_COLOR": "1"}, b"  out: out/hot\r\n")])
-def test_on_a_terminal_it_has_colour_and_loses_columns_from_the_right(single, columns, colour, wanted):
+def test_trace_uses_color_and_truncates_columns_on_a_terminal(single, columns, colour, wanted):
     deploy(single, FILTER)
     source = Source(single.broker.port, [])
     ours, theirs = pty.openpty()
     fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, columns, 0, 0))
     with subprocess.Popen([binary(), "trace", "g", "--once", "2", "--for", "60", "--server", single.peer_urls[0]], stdout=theirs, stderr=theirs, env=colour):
         os.close(theirs)
-        read_until(ours, b"sums up")
+        read_until(ours, b"for a summary")
         publish(source, ['{"celsius":99,"ok":true}', '{"celsius":70}'])
         seen = read_until(ours, b"2 shown")
     assert wanted in seen and b"  no: celsius > 80 is false (celsius = 70)" in seen, seen
@@ -188,26 +193,27 @@ def test_without_payloads_no_value_is_shown(single):
     source.close()
 
 
-def test_without_payloads_neither_a_type_nor_the_topic_of_an_output_is_shown(single):
+def test_without_payloads_event_types_and_output_topics_are_hidden(single):
     deploy(single, FILTER)
     source = Source(single.broker.port, [])
     with urllib.request.urlopen(f"{single.peer_urls[0]}/api/v1/cluster/pipelines/g/p/trace?payload=0", timeout=60) as stream:
         next(line for line in stream if line == b"event: running\n")
         publish(source, ['{"celsius":99,"ok":true}', '{"event_type":"Secret"}'])
         said = b""
-        while said.count(b"no stream names") < 2:           # of the input, and in the sum
+        while said.count(b"no stream reads") < 2:  # The reason appears once for the input and once in the summary.
             said += next(stream)
     assert b'"fate":"out"' in said and b"out/hot" not in said and b"Secret" not in said, said
     source.close()
 
 
-def test_a_window_says_until_when_it_holds(tmp_path):
+def test_explanation_shows_when_a_window_closes(tmp_path):
     program = 'stream W = Reading.from(mq, topic: "in/+").window(1m).aggregate(n: count()).to(mq, topic: "out")\n'
     assert simulated(tmp_path, program, ["{}"]) == ["held: window until 00:01:00"]
 
 
-def test_what_comes_just_before_a_move_or_around_an_update_is_shown_and_counted():
-    """The coordinator asks four times a second, so mostly not in between."""
+def test_inputs_around_a_migration_or_an_update_are_traced():
+    """The coordinator polls the worker four times per second, so it usually has not fetched the input when the pipeline
+    stops."""
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy(cluster, FILTER)
         source, sink = Source(cluster.broker.port, []), Sink(cluster.broker.port, ["out/#"])
@@ -229,7 +235,7 @@ def test_what_comes_just_before_a_move_or_around_an_update_is_shown_and_counted(
                 send(number)
                 change()
                 assert f'"celsius": 9{number}' in trace.line_with("celsius")
-                trace.line_with(("-- moved from w", "-- was started anew; runs on ")[number])
+                trace.line_with(("-- moved from w", "-- restarted on ")[number])
             assert '"celsius": 92' in trace.line_with("celsius")
             ended = trace.end()
         source.close()
@@ -237,7 +243,7 @@ def test_what_comes_just_before_a_move_or_around_an_update_is_shown_and_counted(
         assert len(ended) == 1 and re.fullmatch(r"3 inputs in \d+ s, 3 shown: 3 out", ended[0]), ended
 
 
-def test_an_input_counts_once_among_replicas_and_a_result_that_is_stopped_is_not_held():
+def test_input_counts_once_across_replicas_and_having_reports_it_as_filtered():
     program = ('stream A = Reading.from(mq, topic: "in/+").partition_by(dev)\n  .window(2).aggregate(n: count())\n'
                '  .having(n > 5).to(mq, topic: "out/a")\n')
     with Cluster(coordinators=1, workers=1) as cluster:
@@ -247,7 +253,7 @@ def test_an_input_counts_once_among_replicas_and_a_result_that_is_stopped_is_not
             trace.lines(3)
             publish(source, ['{"dev":1}', '{"dev":1}'])
             assert "  no: n > 5 is false (n = 2) " in trace.lines(1)[0]
-            wait_through(cluster.workers[0], 3 * 2)          # each replica gets both
+            wait_through(cluster.workers[0], 3 * 2)  # Each replica receives both inputs.
 
             def fates():
                 ids = [cluster.api().get(f"pipelines/g/p%23{n}").json["pipeline_id"] for n in range(3)]
@@ -256,31 +262,33 @@ def test_an_input_counts_once_among_replicas_and_a_result_that_is_stopped_is_not
         source.close()
 
 
-def test_a_line_at_which_nothing_ends_is_named():
+def test_trace_warns_if_the_operator_filter_matches_nothing():
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, FILTER)
         with Tracing(cluster, "g", "p", "--operator", "99") as trace:
             trace.lines(1)
             ended = trace.end()
-        assert "none of the sample ended or waits in line 99: does an operator begin there?" in ended, ended
+        assert "no sampled input stopped or was buffered at line 99; check that an operator starts on that line" in ended, ended
 
 
-def test_it_takes_little_of_a_busy_pipeline_and_ends_by_itself():
+def test_trace_samples_a_busy_pipeline_and_exits_after_the_limit():
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, FILTER)
         source = Source(cluster.broker.port, ["in/0"])
         with Tracing(cluster, "g", "p", "--once", "25") as trace:
             trace.lines(1)
-            source.start(3000)                               # until it has ended: one input in 50 ms is shown when the first 20 were
+            # Publish until the trace exits. After the first 20 inputs, it shows one input every 50 ms.
+            source.start(3000)
             out, _ = trace.child.communicate(timeout=60)
             source.stop()
             assert trace.child.returncode == 0 and len([line for line in out.splitlines() if "in/0" in line]) == 25
         wait_through(cluster.workers[0], source.sent)
-        assert perun(cluster, "trace", "g", "p", "--for", "0.1").stdout.count("in/0") == 0           # what somebody else has seen
+        # A new trace does not replay the inputs of an earlier trace.
+        assert perun(cluster, "trace", "g", "p", "--for", "0.1").stdout.count("in/0") == 0
         source.close()
 
 
-def test_what_remembers_too_much_is_not_copied_for_it():
+def test_large_state_is_not_copied_for_tracing():
     program = 'stream All = Reading.from(mq, topic: "in/+").window(100000).to(mq, topic: "out/all")\n'
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, program)
@@ -288,18 +296,18 @@ def test_what_remembers_too_much_is_not_copied_for_it():
         for _ in range(12):
             source.client.publish("in/1", json.dumps({"text": "x" * 100000}), qos=1).wait_for_publish(10)
         taken = 'perun_pipeline_events_in_total{group="g",pipeline="p"} 12\n'
-        wait_until(lambda: taken in cluster.workers[0].api.get("/metrics").body.decode(), 30, "all inputs to be taken")
+        wait_until(lambda: taken in cluster.workers[0].api.get("/metrics").body.decode(), 30, "all inputs to be processed")
         with Tracing(cluster, "g", "p") as trace:
             trace.lines(1)
             publish(source, ["{}"])
-            assert "unknown: the pipeline remembers too much to be looked into while it runs; `perun why` can" in trace.lines(1)[0]
+            assert "unknown: the pipeline's state is too large for live tracing; use `perun why` instead" in trace.lines(1)[0]
         source.close()
 
 
-def test_what_cannot_be_traced_is_said(single):
+def test_trace_reports_invalid_arguments_and_idle_pipelines(single):
     deploy(single, FILTER)
-    for argv, code, said in [(["nothing"], 1, "'nothing'"), (["g", "q"], 1, "there is no pipeline 'q' in 'g', but p"), ([], 2, "name a group"),
-                             (["g", "p", "--fate", "no,gone"], 2, "--fate takes out, no, skip"), (["g", "p", "x"], 2, "name a group")]:
+    for argv, code, said in [(["nothing"], 1, "'nothing'"), (["g", "q"], 1, "pipeline 'q' not found in group 'g'; available pipelines: p"), ([], 2, "expected a group name"),
+                             (["g", "p", "--fate", "no,gone"], 2, "invalid --fate; valid values are out, no, skip"), (["g", "p", "x"], 2, "expected a group name")]:
         done = perun(single, "trace", *argv)
         assert done.returncode == code and said in done.stderr, done
     for path, status, code in [("p/trace?fate=passed", 400, "invalid_parameter"), ("p/trace?for=x", 400, "invalid_parameter"), ("q/trace", 404, "pipeline_not_found")]:
@@ -310,15 +318,15 @@ def test_what_cannot_be_traced_is_said(single):
     assert done.returncode == 0 and time.monotonic() - began >= 0.5 and "0 inputs in " in done.stdout
     with Tracing(single, "g") as trace:
         trace.lines(1)
-        assert trace.end()[1].startswith("nothing came: ")
+        assert trace.end()[1].startswith("no inputs were received; ")
     single.broker.stop()
-    wait_until(lambda: place(single)[1] == "Deploying", 30, "the pipeline to miss its broker")
+    wait_until(lambda: place(single)[1] == "Deploying", 30, "the pipeline to lose its broker connection")
     with Tracing(single, "g") as trace:
-        assert re.fullmatch(r"\S+  -- does not run now: .*broker.* --", trace.lines(1)[0])
+        assert re.fullmatch(r"\S+  -- not running: .*broker.* --", trace.lines(1)[0])
         assert re.fullmatch(r"0 inputs in \d+ s, 0 shown", "\n".join(trace.end()))
 
 
-def test_it_ends_when_the_group_is_gone_and_follows_other_replicas(tmp_path):
+def test_trace_follows_a_rescale_and_exits_when_the_group_is_deleted(tmp_path):
     program = 'stream A = Reading.from(mq, topic: "in/+").partition_by(dev).window(2).aggregate(n: count()).to(mq, topic: "out/a")\n'
     with Cluster(coordinators=1, workers=1, key="secret") as cluster:
         deploy(cluster, program, replicas=2, partition_key="dev")
@@ -326,15 +334,15 @@ def test_it_ends_when_the_group_is_gone_and_follows_other_replicas(tmp_path):
         with Tracing(cluster, "g/p", "--api-key", "secret") as trace:
             assert sorted(line.split()[0] for line in trace.lines(2)) == ["g/p#0", "g/p#1"]
             publish(source, [json.dumps({"dev": n}) for n in range(6)])
-            said = trace.lines(6)                            # each once, from the replica that has it
-            assert sorted(re.search(r'"dev": (\d)', line)[1] for line in said) == list("012345") and all("  held: window waits for more " in line for line in said)
+            said = trace.lines(6)  # Each input appears once, from the replica that owns its key.
+            assert sorted(re.search(r'"dev": (\d)', line)[1] for line in said) == list("012345") and all("  held: window is waiting for more events " in line for line in said)
             event = tmp_path / "event.evt"
             event.write_text('>in/1 {"dev":1}\n')
             whys = sorted(perun(cluster, "why", "g", f"p#{replica}", str(event), "--api-key", "secret").stderr for replica in (0, 1))
-            assert whys == ["event 1: not taken: another replica takes it\n", "event 1: out: out/a\n"], whys
+            assert whys == ["event 1: not taken: handled by another replica\n", "event 1: out: out/a\n"], whys
             answer = cluster.api().put("pipeline-groups/g?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": program}]})
             assert answer.json["status"] == "running"
-            trace.line_with("g/p runs on")
+            trace.line_with("g/p is running on")
             assert cluster.api().request("DELETE", "pipeline-groups/g").status in (200, 202, 204)
             out, errors = trace.child.communicate(timeout=30)
             assert trace.child.returncode == 1 and "'g'" in errors and "inputs in" in out
@@ -343,7 +351,7 @@ def test_it_ends_when_the_group_is_gone_and_follows_other_replicas(tmp_path):
         source.close()
 
 
-def test_what_begins_a_sequence_or_waits_in_a_join_is_held():
+def test_inputs_in_a_sequence_or_join_are_shown_as_buffered():
     program = ('stream F = M.from(mq, topic: "in/+")\nstream T = F where k == "a" as a -> F where k == "b" as b .emit(x: a.x).to(mq, topic: "out/t")\n'
                'stream J = join(F, T).on(F.k == T.x).window(5m).emit(k: F.k).to(mq, topic: "out/j")\n')
     with Cluster(coordinators=1, workers=1) as cluster:
@@ -353,26 +361,26 @@ def test_what_begins_a_sequence_or_waits_in_a_join_is_held():
             trace.lines(1)
             publish(source, ['{"k":"a","x":1}', '{"k":"b"}', '{"k":"c"}'])
             first, _, second, third, _ = trace.lines(5)
-            assert "held: T: sequence waits for more; J: join waits for more" in first and "out: out/t" in second
-            assert "held: T: no step of the sequence waits for it; J: join waits for more" in third
+            assert "held: T: sequence is waiting for more events; J: join is waiting for more events" in first and "out: out/t" in second
+            assert "held: T: the event does not start or advance the sequence; J: join is waiting for more events" in third
         source.close()
 
 
-def test_of_a_big_group_it_says_which_pipelines_it_shows(single):
+def test_trace_of_a_large_group_names_the_traced_range(single):
     deploy_filters(single, 49)
     names = [p["pipeline_name"] for p in single.api().get("pipeline-groups/filters").json["placements"]]
-    more = "only pipelines 1 to 48 of 49 are traced: `--offset 48` shows the next ones, `perun trace filters PIPELINE` any one"
+    more = "only pipelines 1 to 48 of 49 are traced; use `--offset 48` for the next pipelines, or `perun trace filters PIPELINE` for a specific one"
     for offset, said in ((0, more), (1, "only pipelines 2 to 49 of 49 are traced"), (48, "only pipelines 49 to 49 of 49 are traced")):
         with Tracing(single, "filters", "--offset", str(offset)) as trace:
             first, *others = trace.lines(1 + len(names[offset:][:48]))
             assert first == said and sorted(line.split()[0] for line in others) == sorted(f"filters/{name}" for name in names[offset:][:48])
             assert trace.end()[-1] == said
-    assert "--offset leaves out all pipelines: it must be less than 49" in perun(single, "trace", "filters", "--offset", "49").stderr
-    assert perun(single, "trace", "filters", "q").stderr.endswith(f"{names[19]} and 29 more: 'perun get pipelines' lists them\n")
+    assert "--offset skips all pipelines; it must be less than 49" in perun(single, "trace", "filters", "--offset", "49").stderr
+    assert perun(single, "trace", "filters", "q").stderr.endswith(f"{names[19]} and 29 more (see 'perun get pipelines')\n")
 
 
-def test_the_traces_of_a_thread_take_together_what_one_may():
-    """A condition that is not true is evaluated at least twice for its explanation."""
+def test_traces_on_one_thread_share_a_cpu_budget():
+    """The cost estimate assumes that explaining a false condition evaluates it at least twice."""
     program = ('fn long(n):\n    var s = 0\n    for i in 0..100:\n        for k in 0..n:\n            s := s + k\n    s\n'
                'stream A = Reading.from(mq, topic: "in/+").where(long(n) < 0).to(mq, topic: "out")\n')
     pipelines, inputs = 16, 10
@@ -386,39 +394,41 @@ def test_the_traces_of_a_thread_take_together_what_one_may():
             return [worker.api.get(f"{each}/trace").json for each in ids]
 
         def processor_s():
-            return time.clock_gettime(~worker.process.pid << 3 | 2)          # clock_getcpuclockid(3)
+            # This is the clock id that clock_getcpuclockid(3) returns on Linux.
+            return time.clock_gettime(~worker.process.pid << 3 | 2)
         with Tracing(cluster, "g") as trace:
             trace.lines(pipelines)
-            traces()                                         # each knows of all others now
+            traces()  # Poll every trace once, so that each one accounts for the others in its budget.
             began, used = time.monotonic(), processor_s()
             publish(source, ['{"n":300}'] * inputs)
             wait_until(lambda: all(each["fates"]["no"] == inputs and each["count"] > 0 for each in traces()), 60,
-                       "all inputs to be taken, and their explanations, which come after the counters")
+                       "all inputs to be processed and explained")
             passed, used, explained = time.monotonic() - began, processor_s() - used, [each["count"] for each in traces()]
         source.close()
     cost = 2 * used / (pipelines * inputs + 2 * sum(explained))
-    assert min(explained) > 0 and (sum(explained) - pipelines) * cost <= 0.03 * (passed + 1), (explained, cost, passed)        # a second may be spent ahead
+    # The budget allows a burst of one second.
+    assert min(explained) > 0 and (sum(explained) - pipelines) * cost <= 0.03 * (passed + 1), (explained, cost, passed)
 
 
 @pytest.mark.parametrize("rest, payload, cause", [
-    ('to(mq, topic: "out/${dev.id}")', {}, "a value for the topic of its output is missing or null: dev.id"),
-    ('to(mq, topic: "out/${dev}")', {"dev": [1]}, "a value for the topic of its output is an array or a map: dev"),
-    ('to(mq, topic: "out/${dev}/${dev}")', {"dev": "x" * 40000}, "the topic of its output is too long, or not valid"),
-    ('emit(a: dev, b: dev).to(mq, topic: "out")', {"dev": "x" * 600000}, "its output is too large"),
-    ('where(deep(n) < 0).to(mq, topic: "out")', {"n": 99}, "calls are nested too deep; A: deep(n) < 0 "),
-    ('where(wide(n) < 0).to(mq, topic: "out")', {"n": 25}, "it takes too many steps; A: ")], ids=["null", "array", "topic", "size", "calls", "steps"])
-def test_what_has_failed_has_its_cause(tmp_path, rest, payload, cause):
+    ('to(mq, topic: "out/${dev.id}")', {}, "a value in the output topic is missing or null: dev.id"),
+    ('to(mq, topic: "out/${dev}")', {"dev": [1]}, "a value in the output topic is an array or a map: dev"),
+    ('to(mq, topic: "out/${dev}/${dev}")', {"dev": "x" * 40000}, "output topic is invalid or too long"),
+    ('emit(a: dev, b: dev).to(mq, topic: "out")', {"dev": "x" * 600000}, "output is too large"),
+    ('where(deep(n) < 0).to(mq, topic: "out")', {"n": 99}, "function calls are nested too deeply; A: deep(n) < 0 "),
+    ('where(wide(n) < 0).to(mq, topic: "out")', {"n": 25}, "evaluation exceeded the step limit; A: ")], ids=["null", "array", "topic", "size", "calls", "steps"])
+def test_failed_input_is_explained(tmp_path, rest, payload, cause):
     functions = "fn deep(n): if n > 0 then deep(n - 1) + 1 else 0\nfn wide(n): if n > 0 then wide(n - 1) + wide(n - 1) else 1\n"
     said, = simulated(tmp_path, f'{functions}stream A = Reading.from(mq, topic: "in/+").{rest}\n', [json.dumps(payload)])
     assert said.startswith(f"failed: A: {cause}"), said
 
 
-def test_a_viewer_learns_why_an_input_has_failed_and_gets_nothing_from_the_worker(tmp_path):
+def test_viewer_sees_failure_causes_but_cannot_access_the_worker(tmp_path):
     (tmp_path / "keys").write_text('{"keys":[{"key":"secret","role":"admin"},{"key":"look","role":"viewer"}]}')
     with Cluster(coordinators=1, workers=1, key="secret", coordinator_flags=["--api-keys", str(tmp_path / "keys")]) as cluster:
         deploy(cluster, FILTER.replace("out/hot", "out/${dev}"))
         source = Source(cluster.broker.port, [])
-        cause = "Hot: a value for the topic of its output is missing or null: dev"
+        cause = "Hot: a value in the output topic is missing or null: dev"
         with Tracing(cluster, "g", "--api-key", "look", "--once", "1") as trace:
             trace.lines(1)
             publish(source, ['{"celsius":99,"ok":true}'])
@@ -431,17 +441,17 @@ def test_a_viewer_learns_why_an_input_has_failed_and_gets_nothing_from_the_worke
             assert Api(cluster.workers[0].url, "look").get(f"/api/v1/pipelines/{placement.json['pipeline_id']}/{route}").status == 401
 
 
-def test_why_names_the_pipeline_in_what_it_says_of_its_program(single):
+def test_why_uses_the_pipeline_name_in_diagnostics(single):
     deploy(single, FILTER + "stream Lost = Nothing.where(x > 1)\n")
     said = perun(single, "why", "g", "p", "-", stdin="").stderr
     assert said.startswith("g/p:4:15: warning W031"), said
 
 
-def test_who_has_no_stream_left_is_told_why(single):
+def test_stream_limit_error_is_explained(single):
     deploy(single, FILTER)
     others = [urllib.request.urlopen(f"{single.peer_urls[0]}/api/v1/cluster/events/stream", timeout=60) for _ in range(64)]
     for argv in (["trace", "g"], ["events", "--follow"]):
         done = perun(single, *argv)
-        assert done.returncode == 1 and "64 with the key 'anonymous' and 0 with others: close a trace" in done.stderr, done
+        assert done.returncode == 1 and "64 with key 'anonymous', 0 with other keys). Close a trace" in done.stderr, done
     for other in others:
         other.close()

@@ -1,4 +1,4 @@
-"""--wait holds however long it is: a request waits some seconds at most, and the command goes on asking."""
+"""Tests long --wait values. The server waits only a few seconds per request, so the CLI must continue by polling."""
 import json
 import socket
 import subprocess
@@ -18,8 +18,9 @@ def single():
         yield running
 
 
-def outcome(cluster, argv, asks_for, mend, spec=None):
-    """Of a command that cannot end before mend() is called, which is done when its write has waited in vain and it has begun to ask."""
+def outcome(cluster, argv, asks_for, unblock, spec=None):
+    """Runs a command that cannot finish until unblock() is called. Calls unblock() once the command has started to
+    poll. Returns the exit code and the output."""
     log, flags = cluster.coordinators[0].process, ["--server", cluster.peer_urls[0], "--wait", "100", "--timeout", "60"]
     since = len(log.lines)
     with subprocess.Popen([binary(), *argv, *flags], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as command:
@@ -27,13 +28,13 @@ def outcome(cluster, argv, asks_for, mend, spec=None):
             command.stdin.write(json.dumps(spec))
             command.stdin.close()
             wait_until(lambda: command.poll() is not None or sum(" http_read " in line and asks_for in line for line in log.lines[since:]) > 2, 60)
-            mend()
+            unblock()
             return command.wait(3 * PATIENCE_S), command.stdout.read()
         finally:
             command.kill()
 
 
-def test_apply_waits_for_a_group_and_for_the_users_of_a_connector(single):
+def test_apply_waits_for_group_and_connector_rollouts(single):
     late = Broker(single.folder, name="late")
     deploy_filters(single, 1)
     connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(late.port)}}
@@ -44,7 +45,7 @@ def test_apply_waits_for_a_group_and_for_the_users_of_a_connector(single):
     late.stop()
 
 
-def test_a_drain_waits_for_a_worker_with_room():
+def test_drain_waits_for_a_worker_with_capacity():
     cluster = Cluster(coordinators=1, workers=2, coordinator_flags=SHOWS_READS)
     late = cluster.workers.pop()
     with cluster:
@@ -54,7 +55,7 @@ def test_a_drain_waits_for_a_worker_with_room():
 
 
 @pytest.mark.parametrize("flags, asked", [(["--timeout", "10"], b"8"), (["--timeout", "70"], b"9"), (["--timeout", "70", "--wait", "0.5"], b"0.5")])
-def test_a_request_waits_no_longer_than_coordinators_allow_nor_than_its_answer_is_waited_for(flags, asked):
+def test_request_wait_is_limited_by_the_server_maximum_and_the_timeout(flags, asked):
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(PATIENCE_S)
         with subprocess.Popen([binary(), "drain", "w1", "--server", f"http://127.0.0.1:{server.getsockname()[1]}", *flags], env={"PERUN_WAIT": "60"}):

@@ -1,4 +1,5 @@
-"""An update waits for a broker that is not there: what ran before goes on, whatever happens to its worker meanwhile."""
+"""Tests updates that wait for an unreachable broker. The previous version must keep running, even across migrations and
+failovers."""
 import socket
 import time
 
@@ -12,11 +13,13 @@ from tests.process.standby_test import wait_in_sync
 from tests.process.state_test import PROGRAM, Results, deploy, differences, finish, place
 
 RATE = 500
-STILL_S = PATIENCE_S                     # a failover takes milliseconds, a busy machine seconds; the update would be taken back after 30 s
+# Longest allowed gap in the outputs. It tolerates a busy machine, but is below the 30 s after which the update is
+# rolled back.
+STILL_S = PATIENCE_S
 
 
 def with_copy(pairs):
-    """The same filter, which gives each event to a second broker, too."""
+    """Returns the filter program with an additional stream that publishes to a second broker."""
     (topic_in, topic_out), = pairs.items()
     return (f'stream Warm = SensorReading.from(mq, topic: "{topic_in}").where(temperature > 50.0).to(mq, topic: "{topic_out}")\n'
             'stream Copy = Warm.to(away, topic: "copy")\n')
@@ -40,7 +43,7 @@ def migrate(cluster, _, there):
 
 
 class Waiting:
-    """A pipeline under load, whose update waits for the broker at `port`."""
+    """A pipeline under load with an update that waits for the broker at `port`."""
 
     def __init__(self, cluster, port):
         self.cluster, self.api = cluster, cluster.api()
@@ -50,7 +53,7 @@ class Waiting:
         self.source = Source(cluster.broker.port, list(self.pairs)).start(RATE)
         spec = {"name": "filters", "pipelines": [{"name": "p0", "source": with_copy(self.pairs)}]}
         assert self.api.put("pipeline-groups/filters?wait=0", spec).status == 200
-        wait_until(lambda: "broker 127.0.0.1" in (self.placement()["error"] or ""), 10, "the update to say what it waits for")
+        wait_until(lambda: "broker 127.0.0.1" in (self.placement()["error"] or ""), 10, "the update to report the unreachable broker")
 
     def group(self):
         return self.api.get("pipeline-groups/filters").json
@@ -62,8 +65,10 @@ class Waiting:
         return self.cluster.worker(self.placement()["worker_id"])
 
     def wait_flow(self):
-        moment = time.monotonic() + 0.5                      # the update itself would take in a few events, and wait for its second broker then
-        wait_until(lambda: self.sink.first_sent_after("out/0", self.source, moment) is not None, STILL_S, "events of afterwards")
+        # Ignore the first 0.5 s, because the new version would also process a few events before it blocks on the second
+        # broker.
+        moment = time.monotonic() + 0.5
+        wait_until(lambda: self.sink.first_sent_after("out/0", self.source, moment) is not None, STILL_S, "outputs for newly published events")
 
     def longest_gap(self):
         times = sorted(at for arrived in self.sink.arrivals["out/0"].values() for at in arrived)
@@ -76,19 +81,19 @@ class Waiting:
         self.sink.close()
         result = compare(self.source, self.sink, self.pairs)
         assert result["lost"] == [] and result["foreign"] == [], result
-        print(f"\nno event for {self.longest_gap() * 1000:.0f} ms at most")
+        print(f"\nlongest output gap: {self.longest_gap() * 1000:.0f} ms")
         assert self.longest_gap() < STILL_S
 
 
 @pytest.mark.parametrize("happens", [drain, kill, restart, migrate])
-def test_what_ran_goes_on_elsewhere_and_the_update_follows(happens):
+def test_previous_version_moves_and_the_update_completes_on_the_new_worker(happens):
     with Cluster(coordinators=1, workers=2) as cluster:
         away = Broker(cluster.folder, name="away")
         waiting = Waiting(cluster, away.port)
         here, epoch = waiting.worker(), waiting.placement()["epoch"]
         there = next(w for w in cluster.workers if w is not here)
         happens(cluster, here, there)
-        wait_until(lambda: waiting.placement()["epoch"] > epoch, STILL_S, "the pipeline to leave")
+        wait_until(lambda: waiting.placement()["epoch"] > epoch, STILL_S, "the pipeline to be reassigned")
         waiting.wait_flow()
         wait_until(lambda: "broker 127.0.0.1" in (waiting.placement()["error"] or ""), 10, "the update to wait again")
         away.start()
@@ -98,7 +103,7 @@ def test_what_ran_goes_on_elsewhere_and_the_update_follows(happens):
         away.stop()
 
 
-def test_what_ran_comes_back_with_its_own_broker_while_its_update_waits():
+def test_previous_version_survives_a_broker_restart_while_the_update_waits():
     with Cluster(coordinators=1, workers=1) as cluster:
         waiting = Waiting(cluster, free_port())
         cluster.broker.restart()
@@ -107,19 +112,19 @@ def test_what_ran_comes_back_with_its_own_broker_while_its_update_waits():
         waiting.end()
 
 
-def test_an_update_whose_broker_takes_connections_and_says_nothing_stops_nothing():
-    """As a proxy without a broker does, or a broker that hangs."""
+def test_update_with_an_unresponsive_broker_rolls_back_without_an_outage():
+    """The broker accepts connections but never responds, like a hung broker or a proxy without a backend."""
     with Cluster(coordinators=1, workers=1) as cluster, socket.create_server(("127.0.0.1", 0)) as listener:
         waiting = Waiting(cluster, listener.getsockname()[1])
-        wait_until(lambda: waiting.group()["rollout"]["state"] == "rolled_back", 40, "the way back")
-        assert "no answer" in waiting.group()["rollout"]["error"]
-        wait_until(lambda: waiting.placement()["status"] == "Running", 10, "the former version")
+        wait_until(lambda: waiting.group()["rollout"]["state"] == "rolled_back", 40, "the rollback")
+        assert "no response" in waiting.group()["rollout"]["error"]
+        wait_until(lambda: waiting.placement()["status"] == "Running", 10, "the previous version to run")
         waiting.end()
 
 
-@pytest.mark.parametrize("victim", ["owner", "standby", "nobody"])
-def test_what_remembers_keeps_its_standby_while_its_update_waits(victim):
-    """Whoever dies meanwhile: the update follows, and every result is that of one worker that never stopped."""
+@pytest.mark.parametrize("victim", ["primary", "standby", "none"])
+def test_stateful_pipeline_keeps_its_standby_while_the_update_waits(victim):
+    """The update must complete with exact results, even if the primary or the standby crashes while it waits."""
     program = PROGRAM.replace(")\n", ", qos: 2)\n")
     with Cluster(coordinators=1, workers=2) as cluster:
         api, away = cluster.api(), Broker(cluster.folder, name="away")
@@ -128,7 +133,7 @@ def test_what_remembers_keeps_its_standby_while_its_update_waits(victim):
             return api.get("pipeline-groups/g").json
 
         def wait_waiting():
-            return wait_until(lambda: "broker 127.0.0.1" in ((at := group()["placements"][0])["error"] or "") and at, 30, "the update to say what it waits for")
+            return wait_until(lambda: "broker 127.0.0.1" in ((at := group()["placements"][0])["error"] or "") and at, 30, "the update to report the unreachable broker")
         deploy(cluster, program)
         cluster.add_mqtt_connector("away", port=str(away.port))
         results, source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"]).start(RATE)
@@ -138,10 +143,10 @@ def test_what_remembers_keeps_its_standby_while_its_update_waits(victim):
         placement = wait_waiting()
         assert placement["version"] == 1 and placement["standby"] == {"worker_id": heir, "in_sync": True, "reason": None}
         assert results.wait_distinct(results.distinct() + 20)
-        if victim != "nobody":
-            cluster.worker(owner if victim == "owner" else heir).kill()
-            wait_until(lambda: group()["placements"][0]["standby"]["worker_id"] is None, 30, "the death to be noted")
-            wait_until(lambda: wait_waiting()["worker_id"] == (heir if victim == "owner" else owner), 30, "the update to wait where it runs now")
+        if victim != "none":
+            cluster.worker(owner if victim == "primary" else heir).kill()
+            wait_until(lambda: group()["placements"][0]["standby"]["worker_id"] is None, 30, "the crash to be detected")
+            wait_until(lambda: wait_waiting()["worker_id"] == (heir if victim == "primary" else owner), 30, "the update to wait on the surviving worker")
             assert results.wait_distinct(results.distinct() + 20)
         away.start()
         wait_until(lambda: group()["rollout"]["state"] == "done", 30, "the update to run")

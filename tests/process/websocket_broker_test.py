@@ -1,11 +1,11 @@
-"""A broker that is reached through a WebSocket: the client of the library does that, ours says that it does not."""
+"""Tests MQTT over WebSocket, which only the Paho client supports."""
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source, compare
 from tests.harness.process import free_port, wait_until
 from tests.process.conftest import filter_program
 
 
-def test_a_pipeline_runs_over_a_websocket_moves_and_survives_a_restart_of_the_broker():
+def test_websocket_pipeline_survives_a_migration_and_a_broker_restart():
     cluster = Cluster(coordinators=1, workers=2)
     port = free_port()
     with open(cluster.broker.config, "a", encoding="utf-8") as config:
@@ -23,17 +23,17 @@ def test_a_pipeline_runs_over_a_websocket_moves_and_survives_a_restart_of_the_br
         source.publish(200)
         assert sink.wait_distinct(200)
         cluster.broker.restart()
-        source.publish(200)                                      # whoever is back first: the sessions of the others keep what comes
+        source.publish(200)  # The reconnect order does not matter, because the persistent sessions queue the messages.
         source.wait_acked()
         assert sink.wait_distinct(300)
         assert compare(source, sink, {"in/0": "out/0"})["lost"] == []
-        wait_until(lambda: api.get("pipeline-groups/g").json["status"] == "running", 15, "the pipeline to be shown running again")
+        wait_until(lambda: api.get("pipeline-groups/g").json["status"] == "running", 15, "the pipeline to run again")
         source.close()
         sink.close()
 
 
-def test_our_own_client_names_what_is_needed():
+def test_native_client_rejects_websocket_and_suggests_paho():
     with Cluster(coordinators=1, workers=1) as cluster:
         connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "b", "websocket": "/mqtt"}}
         answer = cluster.api().post("connectors", connector)
-        assert answer.status == 400 and "params.client must be paho for a broker behind a WebSocket" in str(answer.json)
+        assert answer.status == 400 and "params.client must be paho when connecting to the broker over WebSocket" in str(answer.json)

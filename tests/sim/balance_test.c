@@ -1,10 +1,10 @@
-/* The load after a worker was away, with all its messages. */
+/* Simulates automatic rebalancing after a worker rejoins. */
 #include "tests/sim/cluster.h"
 #include "tests/unit/test.h"
 
 #define AFTER_MS 300000u
 
-TEST(a_worker_that_comes_back_gets_work_by_itself_and_whoever_leads_does_not_begin_again)
+TEST(leader_change_does_not_delay_rebalancing_to_a_rejoined_worker)
 {
     struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = 3, .seed = 7 });
     INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);

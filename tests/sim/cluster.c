@@ -1,4 +1,4 @@
-/* The whole of it: making, deploying, and what must be true. */
+/* Creates a simulated cluster, submits commands to its leader and checks for convergence. */
 #include "tests/sim/cluster.h"
 
 #include <inttypes.h>
@@ -39,7 +39,7 @@ void cluster_free(struct cluster *cluster)
     free(cluster);
 }
 
-/* ---- what the world knows ---- */
+/* ---- Actual pipeline status ---- */
 
 struct cluster_pipeline *cluster_pipeline(struct cluster *cluster, const char *pipeline_id)
 {
@@ -72,11 +72,11 @@ void cluster_note_runner(struct cluster *cluster, const char *pipeline_id, uint6
     snprintf(who, sizeof who, "%s#%" PRIu64, worker, incarnation);
     const char *before = map_get_cstr(&pipeline->runners, key);
     if (before == NULL) map_put_cstr(&pipeline->runners, key, mem_strdup(who));
-    else if (strcmp(before, who) != 0) cluster_violation(cluster, "two processes run one epoch", pipeline_id, epoch);
-    if (epoch > pipeline->last_epoch) cluster_violation(cluster, "an epoch runs that no state has", pipeline_id, epoch);
+    else if (strcmp(before, who) != 0) cluster_violation(cluster, "two processes ran the same epoch", pipeline_id, epoch);
+    if (epoch > pipeline->last_epoch) cluster_violation(cluster, "a worker runs an epoch that no coordinator has issued", pipeline_id, epoch);
 }
 
-/* ---- acting on the leader ---- */
+/* ---- Commands for the leader ---- */
 
 static bool leads(void *arg)
 {
@@ -122,7 +122,7 @@ uint64_t cluster_program(const struct run_assignment *assignment)
         for (uint32_t k = 0; k < assignment->connectors[i].params_count; k++) add(&hash, assignment->connectors[i].params[k].value);
     return hash;
 }
-/* What the state names, as the product tells it to workers. */
+/* Returns the hash of the program that a coordinator would push to the instance's worker. */
 static uint64_t program_of(const struct control *c, const struct instance *instance)
 {
     struct arena arena = { 0 };
@@ -197,7 +197,7 @@ bool cluster_change_members(struct cluster *cluster, uint32_t node, bool is_adde
     return cluster_node_propose(app, cmd) == 0;
 }
 
-/* ---- what must be true in the end ---- */
+/* ---- Convergence checks ---- */
 
 struct control *cluster_state(const struct cluster *cluster)
 {
@@ -231,13 +231,13 @@ const char *cluster_complaint(struct cluster *cluster)
 {
     static char complaint[160];
     const struct control *c = cluster_state(cluster);
-    if (sim_leader(cluster->sim) == 0 || c == NULL) return "nobody leads";
-    if (!sim_is_level(cluster->sim)) return "not level";
+    if (sim_leader(cluster->sim) == 0 || c == NULL) return "there is no leader";
+    if (!sim_is_level(cluster->sim)) return "the coordinators have different applied indexes";
     MAP_EACH(entry, &c->instances) {
         const struct instance *instance = entry->value;
         if (runs_where_the_state_says(cluster, instance)) continue;
         const void *model = instance->current.worker == NULL ? NULL : sim_model(cluster->sim, instance->current.worker->id);
-        snprintf(complaint, sizeof complaint, "%s is %s on %s@%" PRIu64 ", there %s, broker has %s", instance->name,
+        snprintf(complaint, sizeof complaint, "%s is %s on %s@%" PRIu64 ", worker state %s, broker session held by %s", instance->name,
                  instance_status_name(instance->status), instance->current.worker == NULL ? "-" : instance->current.worker->id, instance->current.epoch,
                  model == NULL ? "dead" : cluster_worker_state(model, instance->pipeline_id),
                  cluster_pipeline(cluster, instance->pipeline_id)->holder);
@@ -246,7 +246,7 @@ const char *cluster_complaint(struct cluster *cluster)
     MAP_EACH(entry, &c->workers) {
         const struct worker *worker = entry->value;
         if (worker_is_settled(cluster, worker)) continue;
-        snprintf(complaint, sizeof complaint, "%s is %s with %u", worker->id, worker_status_name(worker->status), worker->assigned_count);
+        snprintf(complaint, sizeof complaint, "%s is %s with %u pipelines", worker->id, worker_status_name(worker->status), worker->assigned_count);
         return complaint;
     }
     return c->migrations_open == 0 ? "" : "a migration is open";

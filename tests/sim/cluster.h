@@ -1,9 +1,12 @@
-/* The control plane in the simulation: coordinators and the agents of workers as they are, from the replicated state to the bytes of HTTP and
- * WebSocket, over simulated cores of Raft, disks, networks and clocks. Only the pipelines are models. A broker that everybody always reaches
- * hands each pipeline to whoever connected last, as MQTT does, and the inputs that nobody has acknowledged.
+/* Simulates the control plane. The real coordinator and worker agent code, including HTTP and WebSocket, runs on
+ * simulated disks, networks and clocks. Pipelines and the broker are models. The broker is always reachable. As in
+ * MQTT, it gives a pipeline's session and unacknowledged inputs to the client that connected last.
  *
- * Checked all the time: an epoch of a pipeline is run by one process only, and epochs never fall. Whoever runs it remembers all that was acknowledged,
- * unless it says that this is lost, which a standby never does. When it is calm a worker runs the program that the state names. */
+ * The simulation checks these invariants:
+ * - Each epoch of a pipeline is run by only one process, and was issued by a coordinator.
+ * - A running pipeline's state includes all acknowledged inputs, unless its worker reports a state loss.
+ * - A standby that takes over has all acknowledged inputs.
+ * - In a converged cluster, each worker runs the programs that the control state assigns to it. */
 #pragma once
 
 #include "coordinator/control/apply.h"
@@ -14,26 +17,29 @@
 
 #define CLUSTER_PIPELINES_MAX 64u
 
-struct cluster_pipeline {                /* what the world knows of one pipeline, whoever believes what */
+struct cluster_pipeline { /* The actual status of a pipeline, which may differ from the coordinators' view. */
     char pipeline_id[40];
-    char holder[8];                      /* the worker whose connection the broker has; "" none */
+    char holder[8]; /* Worker that holds the broker session, or "" if there is none. */
     uint64_t holder_epoch;
-    uint64_t program;                    /* hash of what it runs there */
-    uint64_t last_epoch;                 /* highest ever seen in a state */
-    uint64_t newest_epoch;               /* that has run */
-    uint64_t acknowledged;               /* inputs; they have numbers from 1 */
+    uint64_t program; /* Hash of the program that the session holder runs. */
+    uint64_t last_epoch; /* Highest epoch that any coordinator has applied. */
+    uint64_t newest_epoch; /* Highest epoch that has run. */
+    uint64_t acknowledged; /* Number of the last acknowledged input. Inputs are numbered from 1. */
     uint32_t states_lost;
-    uint32_t takeovers;                  /* connections that cut a running one: not in a planned move without faults */
-    struct map runners;                  /* epoch as text -> "w1#incarnation" on the heap */
+    /* Number of times a worker took the session from another connected worker. A planned move without faults causes
+     * none. */
+    uint32_t takeovers;
+    /* Maps an epoch to the process that ran it, as a heap-allocated string "worker#incarnation". */
+    struct map runners;
 };
 
 struct cluster {
     struct sim *sim;
     uint32_t coordinators;
     uint32_t workers;
-    uint32_t fail_percent;               /* of starts that end with "failed" */
-    bool has_state;                      /* pipelines remember what they have read */
-    const char *away;                    /* programs of this source have a second broker, which is not there; NULL: none */
+    uint32_t fail_percent; /* Percentage of pipeline starts that fail. */
+    bool has_state; /* True if the pipelines are stateful. */
+    const char *away; /* Programs with this source text use a second broker that is unreachable. May be NULL. */
     struct cluster_pipeline pipelines[CLUSTER_PIPELINES_MAX];
     uint32_t pipelines_count;
 };
@@ -43,44 +49,49 @@ struct cluster_options {
     uint64_t seed;
     uint32_t fail_percent;
     bool has_state;
-    uint32_t snapshot_threshold;         /* 0: default */
-    const struct sim_model *model;       /* of workers; NULL: cluster_worker */
+    uint32_t snapshot_threshold; /* 0 selects the default. */
+    const struct sim_model *model; /* Worker implementation. NULL selects cluster_worker. */
 };
 
 struct cluster *cluster_new(const struct cluster_options *options);
 void cluster_free(struct cluster *cluster);
-/* Proposes a group `name` with pipelines p0.. on the leader until it is there. False after 10 s. */
+/* Deploys a group with pipelines p0, p1 and so on, retrying until the group exists. Returns false if all attempts fail
+ * or no leader is elected. */
 bool cluster_deploy(struct cluster *cluster, const char *name, uint32_t pipelines);
-/* Proposes that once, or the next version of the group, with this program. */
+/* Proposes, without retrying, to create or update a group whose pipelines all run `source`. Returns false if no leader
+ * is elected within 10 s. */
 bool cluster_put(struct cluster *cluster, const char *name, uint32_t pipelines, const char *source);
-/* A spare coordinator is to join the group, or a member to leave it. */
+/* Proposes to add a spare coordinator to the Raft cluster, or to remove a member. */
 bool cluster_change_members(struct cluster *cluster, uint32_t node, bool is_added);
-/* Starts draining a worker, on the leader. */
+/* Proposes to drain a worker. */
 bool cluster_drain(struct cluster *cluster, const char *worker);
-void cluster_repair(struct cluster *cluster);            /* whatever was cut, frozen or ended; disks stay as they are */
-/* A leader leads, everybody has applied the same, all workers that live are ready, every instance runs where the state says and
- * nowhere else, and no migration is open. */
+/* Heals all network partitions, resumes frozen processes and restarts killed processes. Disks are not changed. */
+void cluster_repair(struct cluster *cluster);
+/* Returns true if the cluster has converged. There is a leader, all live coordinators have applied the same index, and
+ * all live workers are registered. Every instance runs only on its assigned worker, and no migration is open. */
 bool cluster_is_calm(void *cluster);
-/* The same, and every instance has a standby in sync. */
+/* Returns true if the cluster has converged and every instance has an in-sync standby. */
 bool cluster_is_safe(void *cluster);
-/* What is not calm, for messages; "" if all is. */
+/* Returns the reason why the cluster has not converged, or "" if it has. */
 const char *cluster_complaint(struct cluster *cluster);
-/* The state of the leader, or of any living coordinator; NULL if there is none. */
+/* Returns the control state of the leader, or of any live coordinator if there is no leader. Returns NULL if all
+ * coordinators are down. */
 struct control *cluster_state(const struct cluster *cluster);
 
-/* ---- between its files ---- */
-extern const struct sim_app cluster_app;             /* cluster_node.c; arg is struct cluster * */
-extern const struct sim_model cluster_worker;        /* cluster_worker.c */
+/* ---- Internal interface of the cluster*.c files ---- */
+extern const struct sim_app cluster_app; /* The simulated coordinator. Its argument is a struct cluster pointer. */
+extern const struct sim_model cluster_worker; /* The simulated worker with model pipelines. */
 struct control *cluster_node_control(void *app);
-int cluster_node_propose(void *app, struct command *cmd);                      /* frees cmd */
+int cluster_node_propose(void *app, struct command *cmd); /* Proposes the command and frees it. */
 struct plan_input cluster_node_plan_input(void *app);
-/* "running@4", "-" if it does not have it. */
+/* Returns a pipeline's run state and epoch on a worker, such as "running@4", or "-" if the worker does not have the
+ * pipeline. */
 const char *cluster_worker_state(const void *model, const char *pipeline_id);
 uint32_t cluster_worker_instances(const void *model);
 struct cluster_pipeline *cluster_pipeline(struct cluster *cluster, const char *pipeline_id);
 void cluster_note_epoch(struct cluster *cluster, const char *pipeline_id, uint64_t last_epoch);
 void cluster_note_runner(struct cluster *cluster, const char *pipeline_id, uint64_t epoch, const char *worker, uint64_t incarnation);
 void cluster_violation(struct cluster *cluster, const char *what, const char *pipeline_id, uint64_t epoch);
-/* Hash of the program that an assignment is about, with the contents of its connectors. */
+/* Returns a hash of the assignment's program and connector settings. */
 uint64_t cluster_program(const struct run_assignment *assignment);
 uint64_t cluster_worker_program(const void *model, const char *pipeline_id);

@@ -1,4 +1,4 @@
-/* A coordinator of the simulation: the product's own composition (coordinator/node.c) on virtual time. */
+/* Runs a real coordinator (coordinator/node.c) inside the simulation. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -8,7 +8,7 @@
 #include "coordinator/node_internal.h"
 #include "tests/sim/cluster.h"
 
-#define HASH_EVERY 16u        /* hashing the whole state is the dearest step of all: done at every 16th index */
+#define HASH_EVERY 16u /* Hashing the full state is expensive, so it is done only at every 16th log index. */
 
 struct app {
     struct cluster *cluster;
@@ -18,7 +18,7 @@ struct app {
     char name[8];
 };
 
-/* ---- what is looked at ---- */
+/* ---- Tracing and checks ---- */
 static void trace_event(struct app *app, const struct history_event *event)
 {
     struct sim *sim = app->cluster->sim;
@@ -61,7 +61,7 @@ static uint64_t app_hash(const void *self)
     return c->applied_index % HASH_EVERY == 0 ? control_hash(c) : c->applied_index + 1;
 }
 
-/* ---- lives ---- */
+/* ---- Lifecycle ---- */
 static void read_options(struct app *app, uint32_t id)
 {
     struct text_builder peers = { 0 }, why = { 0 };

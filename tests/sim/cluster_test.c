@@ -1,17 +1,19 @@
-/* Random faults, many at once: coordinators and workers die, hang, lose each other. In the end everything runs again, once. In every second campaign
- * the pipelines remember something, and have standbys: one that takes over has everything. */
+/* Injects overlapping random crashes, freezes and network partitions, then checks that every pipeline runs on exactly
+ * one worker. Odd seeds use stateful pipelines with standbys. */
 #include <stdlib.h>
 
 #include "tests/sim/cluster.h"
 #include "tests/unit/test.h"
 
 #define FAULTS 20
-#define CALM_MS_MAX 25000u               /* what takes longer was forgotten, and found by a time limit of the planner */
+/* A slower recovery means that an event was missed and only a planner timeout repaired the cluster. */
+#define CALM_MS_MAX 25000u
 
 static const char *any(struct sim *sim, char kind, uint32_t count)
 {
     static char names[2][4], *name;
-    name = name == names[0] ? names[1] : names[0];               /* two of them in one call */
+    /* Alternate between two buffers so that a caller can use two names at once. */
+    name = name == names[0] ? names[1] : names[0];
     name[0] = kind;
     name[1] = (char)('1' + rng_below(sim_rng(sim), count));
     return name;
@@ -23,7 +25,8 @@ static const char *anybody(struct cluster *cluster)
                                                     : any(cluster->sim, 'w', cluster->workers);
 }
 
-/* A disk is lost only when the others have all of it, and it is no other one's turn. */
+/* Erases a random coordinator's disk. Does nothing unless all coordinators are up-to-date voters, so that no committed
+ * entry is lost. */
 static void wipe(struct cluster *cluster)
 {
     struct sim *sim = cluster->sim;
@@ -67,7 +70,7 @@ static void fault(struct cluster *cluster)
     sim_run_ms(sim, rng_below(sim_rng(sim), 1200));
 }
 
-/* Returns how long it took until all was calm again; UINT64_MAX: never. */
+/* Runs one seed. Returns the time in milliseconds that the cluster took to converge, or UINT64_MAX if it did not. */
 static uint64_t campaign(uint64_t seed, struct text_builder *trace)
 {
     struct cluster *cluster = cluster_new(
@@ -87,15 +90,15 @@ static uint64_t campaign(uint64_t seed, struct text_builder *trace)
         uint64_t hash = control_hash(cluster_state(cluster));
         for (uint32_t i = 1; i <= cluster->coordinators; i++)
             if (control_hash(cluster_node_control(sim_app(sim, i))) != hash)
-                test_fail(__FILE__, __LINE__, "seed %u: c%u has another state", (unsigned)seed, i);
+                test_fail(__FILE__, __LINE__, "seed %u: the state of c%u differs from the leader's", (unsigned)seed, i);
     }
     if (trace != NULL) text_append(trace, sim_trace_text(sim));
     cluster_free(cluster);
     return took_ms;
 }
 
-/* SIM_SEED=324 SIM_SEEDS=1 repeats one, SIM_SEEDS=10000 searches. */
-TEST(after_random_faults_everything_runs_once)
+/* Set SIM_SEED=324 SIM_SEEDS=1 to repeat one seed, or SIM_SEEDS=10000 for a longer search. */
+TEST(cluster_converges_after_random_faults)
 {
     uint64_t first = test_setting("SIM_SEED", 1), count = test_setting("SIM_SEEDS", 100), worst_ms = 0;
     for (uint64_t seed = first; seed < first + count; seed++) {
@@ -103,10 +106,10 @@ TEST(after_random_faults_everything_runs_once)
         CHECK(took_ms != UINT64_MAX);
         if (took_ms > worst_ms) worst_ms = took_ms;
     }
-    printf("%u campaigns of %d faults, calm again after %u ms at worst\n", (unsigned)count, FAULTS, (unsigned)worst_ms);
+    printf("%u runs with %d faults each, slowest convergence %u ms\n", (unsigned)count, FAULTS, (unsigned)worst_ms);
 }
 
-TEST(the_same_seed_gives_the_same_story)
+TEST(cluster_simulation_is_deterministic)
 {
     struct text_builder first = { 0 }, second = { 0 };
     campaign(99, &first);

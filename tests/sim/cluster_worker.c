@@ -1,9 +1,11 @@
-/* A worker of the simulation: the product's own agent (worker/agent) on virtual time, and in place of the pipelines a model. An instance takes a
- * while to start and to stop. A broker that everybody always reaches has one connection of each pipeline: whoever connects last cuts the one
- * before, who then asks whether the pipeline still is his. What runs goes on while its update does not reach a second broker.
+/* A simulated worker that combines the real agent (worker/agent) with model pipelines.
  *
- * What a pipeline remembers is the number of the last input that it has read. With a standby (cluster.has_state) an input is acknowledged when that has
- * it, too; the copy for a new one takes a while. What stopped leaves its number for the next owner. */
+ * An instance takes a random time to start and to stop. The broker allows one connection per pipeline, so a new
+ * connection closes the previous one. The disconnected worker then asks its coordinator to confirm ownership. If an
+ * update cannot reach its second broker, the previous program keeps running.
+ *
+ * A pipeline's state is the number of the last input that it read. With an in-sync standby, an input is acknowledged
+ * only after it has been replicated. A stopped instance leaves a savepoint for the next owner. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -15,39 +17,40 @@
 enum link { LINK_NONE, LINK_COPIES, LINK_IN_SYNC, LINK_LOST };
 struct run {
     struct model *model;
-    uint64_t known;                      /* the last input that it remembers */
+    uint64_t known; /* Number of the last input included in the state. */
     bool is_standby, was_standby;
-    char origin[160];                    /* URLs of who may have what is remembered, */
-    uint64_t origin_epoch;               /* of this epoch */
-    enum link link;                      /* to its standby, */
-    uint64_t standby;                    /* which is to run it at this epoch; 0: none */
+    char origin[160]; /* Space-separated URLs of the workers that may have the state. */
+    uint64_t origin_epoch; /* Epoch whose state is to be fetched. */
+    enum link link; /* Status of the replication link to the standby. */
+    uint64_t standby; /* Epoch of the standby, or 0 if there is none. */
     char standby_on[8];
-    uint32_t link_ticks;                 /* until the copy is whole; or without an answer */
+    /* While syncing, the ticks until the sync completes. Once in sync, the consecutive ticks without a response. */
+    uint32_t link_ticks;
     char *state_lost;
     char pipeline_id[40];
     uint64_t epoch, seq;
-    uint64_t program;                    /* hash of what it was told to run */
-    bool is_cut_off;                     /* while the second broker of that is away */
+    uint64_t program; /* Hash of the assigned program. */
+    bool is_cut_off; /* True if the program uses the second broker, which may be unreachable. */
     bool must_reach;
     enum run_state state;
     bool is_held, is_draining;
     bool is_stopping;
-    bool is_waiting;                     /* cut, it asked whether it may connect again */
-    bool has_complained;                 /* of the broker that is away */
-    struct net_timer *timer;             /* it is busy starting or stopping */
+    bool is_waiting; /* True while waiting for a coordinator's permission to connect. */
+    bool has_complained; /* True once the unreachable broker has been reported. */
+    struct net_timer *timer; /* Set while the instance is starting or stopping. */
 };
-struct savepoint {                       /* what ended here remembered */
+struct savepoint { /* The final state of an instance that stopped on this worker. */
     uint64_t epoch, known;
 };
 struct model {
     struct cluster *cluster;
-    struct map savepoints;               /* pipeline_id -> struct savepoint */
+    struct map savepoints; /* Maps a pipeline id to its struct savepoint. */
     char name[8];
     uint64_t incarnation;
     struct net_loop *loop;
     struct metrics *metrics;
     struct agent *agent;
-    struct map runs;                     /* pipeline_id -> struct run */
+    struct map runs; /* Maps a pipeline id to its struct run. */
 };
 
 static uint64_t chance_ms(const struct model *m, uint64_t from, uint64_t below)
@@ -63,7 +66,7 @@ static void release(const struct run *run)
 {
     if (is_holder(run)) cluster_pipeline(run->model->cluster, run->pipeline_id)->holder[0] = '\0';
 }
-/* What ran here before goes on: it has the connection at the epoch that is to replace it. */
+/* Returns true if the previous program is still running and holds the broker session under the update's epoch. */
 static bool is_replacing(const struct run *run)
 {
     return is_holder(run) && cluster_pipeline(run->model->cluster, run->pipeline_id)->program != run->program;
@@ -78,7 +81,7 @@ static void report(struct run *run, enum run_state state, bool needs_confirm)
     agent_report(run->model->agent, &said, needs_confirm);
 }
 
-/* ---- what it remembers ---- */
+/* ---- Pipeline state ---- */
 static void leave_savepoint(const struct run *run)
 {
     struct savepoint *savepoint = mem_zalloc(sizeof *savepoint);
@@ -92,13 +95,14 @@ static void look_at(struct run *run, const char *worker)
     const struct savepoint *savepoint = model == NULL ? NULL : map_get_cstr(&model->savepoints, run->pipeline_id);
     if (savepoint != NULL && savepoint->epoch == run->origin_epoch && savepoint->known > run->known) run->known = savepoint->known;
 }
-/* "http://w2:9000/..." */
+/* Extracts the host name from a URL such as "http://w2:9000/path". */
 static void copy_host(char to[8], const char *url)
 {
     const char *host = strstr(url, "://") + 3;
     (void)snprintf(to, 8, "%.*s", (int)strcspn(host, ":/"), host);
 }
-/* It was frozen or cut off, and a newer one has run since. It writes nothing, and soon hears that it is over. */
+/* Returns true if a newer epoch has run while this worker was frozen or partitioned. A superseded instance processes no
+ * inputs and will be revoked. */
 static bool is_overtaken(const struct run *run)
 {
     return run->epoch < cluster_pipeline(run->model->cluster, run->pipeline_id)->newest_epoch;
@@ -109,7 +113,7 @@ static void begin_with_state(struct run *run)
     if (is_overtaken(run)) return;
     pipeline->newest_epoch = run->epoch;
     if (run->was_standby && run->known < pipeline->acknowledged)
-        cluster_violation(run->model->cluster, "a standby takes over that has not everything", run->pipeline_id, run->epoch);
+        cluster_violation(run->model->cluster, "a standby took over without all acknowledged inputs", run->pipeline_id, run->epoch);
     look_at(run, run->model->name);
     for (const char *url = run->origin; *url != '\0'; url += strcspn(url, " "), url += strspn(url, " ")) {
         char host[8];
@@ -119,10 +123,10 @@ static void begin_with_state(struct run *run)
     if (run->known >= pipeline->acknowledged) return;
     pipeline->states_lost++;
     run->known = pipeline->acknowledged;
-    run->state_lost = "the worker that had it is gone";
+    run->state_lost = "the worker that had the state was lost";
 }
 
-/* ---- starting ---- */
+/* ---- Starting ---- */
 static void take_session(struct run *run)
 {
     struct cluster *cluster = run->model->cluster;
@@ -150,7 +154,8 @@ static void on_made(void *arg)
         run->timer = net_timer_start(run->model->loop, 1000, 0, on_made, run);
         return;
     }
-    if (run->standby != 0 && run->standby < run->epoch) {      /* of what ran before: on_confirm follows when it is none any more */
+    /* The standby belongs to the previous program. Report it as lost and wait for on_confirm(). */
+    if (run->standby != 0 && run->standby < run->epoch) {
         run->link = LINK_LOST;
         run->is_waiting = true;
         report(run, RUN_STARTING, false);
@@ -205,7 +210,7 @@ static void on_confirm(void *self, const struct run_assignment *assignment)
     if (may_connect && run->timer == NULL) run->timer = net_timer_start(m->loop, 1, 0, on_made, run);
 }
 
-/* ---- stopping: what it has read is finished before its connection is closed ---- */
+/* ---- Stopping (in-flight inputs are processed before the connection closes) ---- */
 static void on_stopped(void *arg)
 {
     struct run *run = arg;
@@ -240,7 +245,7 @@ static void on_drain(void *self, const char *pipeline_id, uint64_t epoch)
     stop(run);
 }
 
-/* ---- the rest of the agent's work ---- */
+/* ---- Other agent callbacks ---- */
 static void on_link(void *self, bool is_up)
 {
     (void)self, (void)is_up;
@@ -262,11 +267,12 @@ static void on_fill_heartbeat(void *self, struct arena *arena, struct wire_heart
 static void on_exit_code(void *self, int exit_code)
 {
     struct model *m = self;
-    sim_trace(m->cluster->sim, m->name, "ends with %d", exit_code);
+    sim_trace(m->cluster->sim, m->name, "exits with status %d", exit_code);
 }
 
-/* ---- a standby ---- */
-/* NULL: it does not follow, or not any more; then its side closes the link. */
+/* ---- Replication ---- */
+/* Returns the standby instance, or NULL if it is not accepting replication. A real standby would close the link in that
+ * case. */
 static struct run *standby_of(const struct run *run)
 {
     const struct model *model = sim_model(run->model->cluster->sim, run->standby_on);
@@ -286,11 +292,12 @@ static void copy(struct run *run, struct run *standby, bool has_answered)
         report(run, RUN_RUNNING, false);
     }
 }
-/* True: what it has read may be acknowledged. */
+/* Advances replication by one tick. Returns true if the last input may be acknowledged. */
 static bool is_followed(struct run *run)
 {
     if (run->standby == 0) return true;
-    if (run->link == LINK_LOST) return false;                  /* it may run there soon: a coordinator will say */
+    /* The standby may be taking over, so wait for the coordinator's decision. */
+    if (run->link == LINK_LOST) return false;
     struct run *standby = standby_of(run);
     bool has_answered = sim_are_in_touch(run->model->cluster->sim, run->model->name, run->standby_on);
     if (run->link != LINK_IN_SYNC) {
@@ -307,19 +314,19 @@ static bool is_followed(struct run *run)
     if (has_answered) standby->known = run->known;
     return had_it && has_answered;
 }
-/* One input a tick. */
+/* Processes at most one input. Called once per tick. */
 static void read_input(struct run *run)
 {
     struct cluster_pipeline *pipeline = cluster_pipeline(run->model->cluster, run->pipeline_id);
     if (is_overtaken(run)) return;
-    if (run->known < pipeline->acknowledged) cluster_violation(run->model->cluster, "it runs without what it has to remember", run->pipeline_id, run->epoch);
+    if (run->known < pipeline->acknowledged) cluster_violation(run->model->cluster, "the state of a running pipeline lacks acknowledged inputs", run->pipeline_id, run->epoch);
     if (!is_followed(run)) return;
     pipeline->acknowledged = run->known;
     run->known++;
-    if (run->known == 1) report(run, RUN_RUNNING, false);      /* from now on there is something to remember */
+    if (run->known == 1) report(run, RUN_RUNNING, false); /* Report that the pipeline now has state. */
 }
 
-/* ---- lives ---- */
+/* ---- Lifecycle ---- */
 static void model_tick(void *self)
 {
     struct model *m = self;
@@ -359,7 +366,7 @@ static void *model_create(struct sim *sim, const char *name, void *arg)
                   .forget_epochs = on_forget_epochs, .states_left = on_states_left, .fill_heartbeat = on_fill_heartbeat, .on_exit = on_exit_code } });
     return m;
 }
-/* The broker sees the connections of a dead process end. */
+/* Kills the worker, which also closes its broker connections. */
 static void model_destroy(void *self)
 {
     struct model *m = self;

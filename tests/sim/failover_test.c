@@ -1,8 +1,9 @@
-/* Single faults of a cluster, each with its trace. */
+/* Injects one fault per test and checks the resulting event trace. */
 #include "tests/sim/cluster.h"
 #include "tests/unit/test.h"
 
-/* Three coordinators; w1 and w4 are at home on c1, w2 on c2, w3 on c3. */
+/* Starts a converged cluster with three coordinators. The home coordinator is c1 for w1 and w4, c2 for w2, and c3 for
+ * w3. */
 static struct cluster *started(uint32_t workers, uint32_t pipelines, uint64_t seed)
 {
     struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = workers, .seed = seed });
@@ -26,7 +27,7 @@ static uint64_t epoch_of(const struct cluster *cluster, const char *pipeline)
     return group_instance(control_group(cluster_state(cluster), "g"), pipeline)->last_epoch;
 }
 
-TEST(a_killed_worker_is_lost_at_once_and_unhealthy_when_its_pipelines_run)
+TEST(killed_worker_fails_over_within_250_ms)
 {
     struct cluster *cluster = started(3, 4, 42);
     uint64_t start_ms = sim_now_ms(cluster->sim);
@@ -43,7 +44,7 @@ TEST(a_killed_worker_is_lost_at_once_and_unhealthy_when_its_pipelines_run)
     cluster_free(cluster);
 }
 
-TEST(a_hung_worker_is_lost_by_silence_and_finds_nothing_to_do_when_it_wakes)
+TEST(frozen_worker_times_out_and_rejoins_without_pipelines)
 {
     struct cluster *cluster = started(3, 3, 43);
     uint64_t start_ms = sim_now_ms(cluster->sim);
@@ -64,7 +65,7 @@ TEST(a_hung_worker_is_lost_by_silence_and_finds_nothing_to_do_when_it_wakes)
     cluster_free(cluster);
 }
 
-TEST(the_workers_of_a_killed_coordinator_go_elsewhere_and_nothing_moves)
+TEST(workers_of_a_killed_coordinator_reconnect_without_moving_pipelines)
 {
     struct cluster *cluster = started(4, 4, 44);
     const char *victim = sim_leader(cluster->sim) == 1 ? "c2" : "c1";
@@ -82,7 +83,7 @@ TEST(the_workers_of_a_killed_coordinator_go_elsewhere_and_nothing_moves)
     cluster_free(cluster);
 }
 
-TEST(a_killed_leader_moves_nothing_either)
+TEST(killing_the_leader_moves_no_pipelines)
 {
     struct cluster *cluster = started(4, 4, 45);
     sim_kill(cluster->sim, leader(cluster));
@@ -97,7 +98,7 @@ static bool c3_leads(void *sim)
     return sim_leader(sim) == 3;
 }
 
-/* A cluster that has become calm after this worker and the leader, c3, were killed at once. */
+/* Kills `worker` and the leader c3 at the same time, and returns the cluster once it has converged. */
 static struct cluster *killed_with_the_leader(const char *worker)
 {
     struct cluster *cluster = started(3, 3, 46);
@@ -110,7 +111,7 @@ static struct cluster *killed_with_the_leader(const char *worker)
     return cluster;
 }
 
-TEST(a_worker_and_the_leader_killed_together_are_failed_over_by_the_next_leader)
+TEST(new_leader_fails_over_a_worker_killed_with_the_old_leader)
 {
     struct cluster *cluster = killed_with_the_leader("w2");
     CHECK_TRACE(cluster->sim,
@@ -121,7 +122,7 @@ TEST(a_worker_and_the_leader_killed_together_are_failed_over_by_the_next_leader)
     cluster_free(cluster);
 }
 
-TEST(a_worker_killed_with_its_home_is_failed_over_after_the_grace)
+TEST(worker_killed_with_its_coordinator_fails_over_after_the_grace_period)
 {
     struct cluster *cluster = killed_with_the_leader("w3");
     CHECK_TRACE(cluster->sim,
@@ -132,7 +133,7 @@ TEST(a_worker_killed_with_its_home_is_failed_over_after_the_grace)
     cluster_free(cluster);
 }
 
-TEST(all_coordinators_gone_and_back_restarts_nothing)
+TEST(restarting_all_coordinators_restarts_no_pipelines)
 {
     struct cluster *cluster = started(3, 6, 47);
     sim_kill(cluster->sim, "c1");
@@ -152,7 +153,7 @@ TEST(all_coordinators_gone_and_back_restarts_nothing)
     cluster_free(cluster);
 }
 
-TEST(a_worker_cut_off_from_everybody_is_replaced_and_returns_empty_handed)
+TEST(isolated_worker_fails_over_and_rejoins_without_pipelines)
 {
     struct cluster *cluster = started(3, 3, 48);
     sim_isolate(cluster->sim, "w1");
@@ -168,7 +169,7 @@ TEST(a_worker_cut_off_from_everybody_is_replaced_and_returns_empty_handed)
     cluster_free(cluster);
 }
 
-TEST(a_worker_cut_off_from_its_home_only_goes_on_elsewhere)
+TEST(worker_partitioned_from_its_coordinator_connects_to_another)
 {
     struct cluster *cluster = started(3, 3, 49);
     sim_cut(cluster->sim, "w1", "c1");
@@ -178,7 +179,7 @@ TEST(a_worker_cut_off_from_its_home_only_goes_on_elsewhere)
     cluster_free(cluster);
 }
 
-/* c3 and w3 on one side, everybody else on the other. */
+/* Partitions c3 and w3 from the rest of the cluster. */
 static void cut_in_two(struct cluster *cluster)
 {
     static const char *const near[] = { "c3", "w3" }, *const far[] = { "c1", "c2", "w1", "w2" };
@@ -186,7 +187,7 @@ static void cut_in_two(struct cluster *cluster)
         for (size_t k = 0; k < ARRAY_COUNT(far); k++) sim_cut(cluster->sim, near[i], far[k]);
 }
 
-TEST(a_worker_cut_off_with_its_coordinator_does_not_fight_for_its_pipelines)
+TEST(worker_in_a_minority_partition_does_not_reclaim_its_broker_sessions)
 {
     for (uint64_t seed = 60; seed < TEST_MANY(80, 63); seed++) {
         struct cluster *cluster = started(3, 6, seed);
@@ -203,7 +204,7 @@ TEST(a_worker_cut_off_with_its_coordinator_does_not_fight_for_its_pipelines)
     }
 }
 
-TEST(the_workers_of_a_coordinator_without_a_leader_go_elsewhere_and_nothing_moves)
+TEST(workers_leave_a_leaderless_coordinator_without_moving_pipelines)
 {
     struct cluster *cluster = started(3, 3, 81);
     sim_cut(cluster->sim, "c3", "c1");
@@ -219,14 +220,14 @@ TEST(the_workers_of_a_coordinator_without_a_leader_go_elsewhere_and_nothing_move
     cluster_free(cluster);
 }
 
-TEST(a_coordinator_without_a_leader_confirms_nothing)
+TEST(leaderless_coordinator_does_not_confirm_ownership)
 {
     struct cluster *cluster = started(3, 3, 80);
     struct cluster_pipeline *pipeline = NULL;
     for (uint32_t i = 0; i < cluster->pipelines_count; i++)
         if (strcmp(cluster->pipelines[i].holder, "w3") == 0) pipeline = &cluster->pipelines[i];
     cut_in_two(cluster);
-    sim_run_ms(cluster->sim, 1000);                  /* c3 has no leader, and its worker still */
+    sim_run_ms(cluster->sim, 1000); /* c3 has lost the leader, but w3 is still connected to c3. */
     (void)snprintf(pipeline->holder, sizeof pipeline->holder, "w9");
     sim_run_ms(cluster->sim, 500);
     CHECK_STR(pipeline->holder, "w9");
@@ -236,7 +237,7 @@ TEST(a_coordinator_without_a_leader_confirms_nothing)
     cluster_free(cluster);
 }
 
-TEST(a_drained_worker_hands_everything_over)
+TEST(drained_worker_hands_over_all_pipelines)
 {
     struct cluster *cluster = started(2, 2, 50);
     CHECK(cluster_drain(cluster, "w1"));
@@ -250,7 +251,7 @@ TEST(a_drained_worker_hands_everything_over)
     cluster_free(cluster);
 }
 
-TEST(all_workers_gone_and_the_first_that_returns_takes_over)
+TEST(first_worker_to_return_after_a_total_outage_takes_over)
 {
     struct cluster *cluster = started(2, 2, 53);
     sim_kill_worker(cluster->sim, "w1");
@@ -278,7 +279,7 @@ TEST(all_workers_gone_and_the_first_that_returns_takes_over)
     cluster_free(cluster);
 }
 
-TEST(the_only_worker_returns_with_what_it_runs_and_says_so)
+TEST(only_worker_keeps_its_epochs_after_a_partition)
 {
     struct cluster *cluster = started(1, 2, 52);
     sim_isolate(cluster->sim, "w1");

@@ -1,4 +1,4 @@
-/* A worker that comes and goes: what the others see of it. */
+/* Simulates a worker that crashes and restarts repeatedly. */
 #include "tests/sim/cluster.h"
 #include "tests/unit/test.h"
 
@@ -16,7 +16,7 @@ static bool is_w1_flapping(const struct cluster *cluster)
     return worker_is_flapping(control_worker(cluster_state(cluster), "w1"));
 }
 
-/* The leader crashes half-way: who leads next knows that w1 is flapping. */
+/* Restarts w1 repeatedly and kills the leader halfway through. The next leader must still treat w1 as flapping. */
 static void flap(uint64_t seed)
 {
     struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = 4, .seed = seed });
@@ -46,7 +46,7 @@ static void flap(uint64_t seed)
     cluster_free(cluster);
 }
 
-TEST(a_flapping_worker_moves_each_pipeline_at_most_three_times_whoever_leads)
+TEST(flapping_worker_causes_at_most_three_moves_per_pipeline)
 {
     for (uint64_t seed = 1; seed <= TEST_MANY(5, 1); seed++) flap(seed);
 }

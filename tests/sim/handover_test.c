@@ -1,5 +1,5 @@
-/* Planned moves in the simulation: without faults nobody's connection is cut; whoever dies at whatever moment, the pipeline runs
- * once in the end. */
+/* Simulates planned moves. Without faults, the source disconnects from the broker before the target connects. After a
+ * crash at any point, each pipeline ends up on exactly one worker. */
 #include "tests/sim/cluster.h"
 #include "tests/unit/test.h"
 
@@ -20,12 +20,12 @@ static uint32_t takeovers(const struct cluster *cluster)
     return sum;
 }
 
-TEST(no_connection_is_cut_by_a_planned_move)
+TEST(planned_move_does_not_take_over_a_live_broker_connection)
 {
     for (uint64_t seed = 1; seed <= TEST_MANY(50, 8); seed++) {
         struct cluster *cluster = started(3, 6, seed);
         CHECK(cluster_drain(cluster, "w1"));
-        sim_run_ms(cluster->sim, 50);                  /* the drain is committed, its moves are not over */
+        sim_run_ms(cluster->sim, 50); /* The drain is now committed, but its moves are still in progress. */
         CHECK(sim_run_until(cluster->sim, cluster_is_calm, cluster, 2000));
         CHECK_INT(control_worker(cluster_state(cluster), "w1")->assigned_count, 0);
         CHECK_INT(takeovers(cluster), 0);
@@ -48,7 +48,7 @@ static void kill_after(struct cluster *cluster, const char *who, uint64_t wait_m
     }
 }
 
-TEST(whoever_dies_in_a_hand_over_the_pipelines_run_once_in_the_end)
+TEST(cluster_converges_after_a_crash_at_any_point_of_a_handover)
 {
     static const char *const victims[] = { "w1", "w2", "leader" };
     for (uint64_t wait_ms = 0; wait_ms <= 120; wait_ms += TEST_MANY(4, 24)) {
@@ -64,7 +64,7 @@ TEST(whoever_dies_in_a_hand_over_the_pipelines_run_once_in_the_end)
     }
 }
 
-TEST(a_source_that_hangs_is_taken_over)
+TEST(target_takes_over_from_a_frozen_source)
 {
     struct cluster *cluster = started(2, 2, 7);
     CHECK(cluster_drain(cluster, "w1"));

@@ -1,4 +1,4 @@
-/* Groups that grow and shrink while their members die. */
+/* Simulates Raft membership changes while members crash. */
 #include "tests/sim/cluster.h"
 #include "tests/unit/test.h"
 
@@ -15,7 +15,7 @@ static void member_dies(struct cluster *cluster, uint32_t count)
     sim_restart(sim, name);
 }
 
-/* Asks again when the leader that was asked died with it. */
+/* Adds or removes a member. Retries because the proposal may be lost when the leader crashes. */
 static void change(struct cluster *cluster, uint32_t node, bool is_added)
 {
     for (uint32_t i = 0; i < 20; i++) {
@@ -50,7 +50,7 @@ static void must(struct cluster *cluster, bool (*is_true)(void *arg), uint64_t s
                   TEXT_ARGS(sim_trace_text(cluster->sim)));
 }
 
-/* Whom they remove may lead. */
+/* Grows the Raft cluster to five members and then removes two, which may include the leader. */
 static void grow_and_shrink(uint64_t seed)
 {
     struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .spares = 2, .workers = 3, .seed = seed, .snapshot_threshold = 60 });
@@ -73,7 +73,7 @@ static void grow_and_shrink(uint64_t seed)
     cluster_free(cluster);
 }
 
-TEST(a_group_grows_from_three_to_five_and_shrinks_again_while_members_die)
+TEST(raft_cluster_grows_and_shrinks_while_members_crash)
 {
     uint64_t first = test_setting("SIM_SEED", 1), count = test_setting("SIM_SEEDS", SEEDS);
     for (uint64_t seed = first; seed < first + count; seed++) grow_and_shrink(seed);

@@ -1,12 +1,13 @@
-/* The replicated machine under crashes, hangs, cuts and restarts: nothing acknowledged is lost, everybody agrees. */
+/* Tests the replicated log under crashes, freezes and partitions. All nodes must agree, and no acknowledged command may
+ * be lost. */
 #include <stdlib.h>
 
 #include "tests/sim/sim_counter.h"
 #include "tests/unit/test.h"
 
 struct tally {
-    uint64_t acknowledged;               /* sum of what was answered with 0 */
-    uint64_t proposed;                   /* sum of what was sent at all */
+    uint64_t acknowledged; /* Sum of the amounts whose proposals succeeded. */
+    uint64_t proposed; /* Sum of all proposed amounts. */
     unsigned answers;
 };
 
@@ -34,7 +35,7 @@ static bool is_level(void *sim)
     return sim_leader(sim) != 0 && sim_is_level(sim);
 }
 
-TEST(a_group_of_one_leads_and_counts)
+TEST(single_node_elects_itself_and_applies_commands)
 {
     struct sim *sim = sim_new(&(struct sim_options){ .coordinators = 1, .seed = 1 });
     CHECK_INT(sim_run_until_leader(sim, 1000), 1);
@@ -44,7 +45,7 @@ TEST(a_group_of_one_leads_and_counts)
     sim_free(sim);
 }
 
-TEST(three_coordinators_agree_and_a_dead_leader_is_replaced_on_evidence)
+TEST(killed_leader_is_replaced_before_the_election_timeout)
 {
     struct sim *sim = sim_new(&(struct sim_options){ .coordinators = 3, .seed = 7 });
     uint32_t first = sim_run_until_leader(sim, 3000);
@@ -64,13 +65,13 @@ TEST(three_coordinators_agree_and_a_dead_leader_is_replaced_on_evidence)
     sim_free(sim);
 }
 
-TEST(an_isolated_leader_steps_down_and_takes_the_others_word)
+TEST(isolated_leader_steps_down_and_discards_uncommitted_entries)
 {
     struct sim *sim = sim_new(&(struct sim_options){ .coordinators = 3, .seed = 11 });
     uint32_t first = sim_run_until_leader(sim, 3000);
     char name[] = { 'c', (char)('0' + first), '\0' };
     sim_isolate(sim, name);
-    CHECK_INT(sim_counter_add(sim, first, 100, NULL, NULL), 0);      /* reaches nobody */
+    CHECK_INT(sim_counter_add(sim, first, 100, NULL, NULL), 0); /* This entry cannot be replicated. */
     sim_run_ms(sim, 2000);
     uint32_t second = sim_leader(sim);
     CHECK(second != 0 && second != first);
@@ -82,7 +83,7 @@ TEST(an_isolated_leader_steps_down_and_takes_the_others_word)
     sim_free(sim);
 }
 
-TEST(a_hung_leader_is_replaced_within_two_election_timeouts_and_learns_it_when_it_wakes)
+TEST(frozen_leader_is_replaced_and_steps_down_when_resumed)
 {
     struct sim *sim = sim_new(&(struct sim_options){ .coordinators = 3, .seed = 5 });
     uint32_t first = sim_run_until_leader(sim, 3000);
@@ -149,8 +150,8 @@ static void campaign(uint64_t seed, struct text_builder *trace)
     free(additions);
 }
 
-/* SIM_SEED=324 SIM_SEEDS=1 repeats one, SIM_SEEDS=10000 searches. */
-TEST(nothing_acknowledged_is_lost_through_random_faults)
+/* Set SIM_SEED=324 SIM_SEEDS=1 to repeat one seed, or SIM_SEEDS=10000 for a longer search. */
+TEST(acknowledged_commands_survive_random_faults)
 {
     uint64_t first = test_setting("SIM_SEED", 1), count = test_setting("SIM_SEEDS", 40);
     for (uint64_t seed = first; seed < first + count; seed++) campaign(seed, NULL);

@@ -1,11 +1,12 @@
-/* Updates in the simulation: one instance at a time, whoever leads, and whoever dies on the way the rollout ends. */
+/* Simulates rolling updates. Instances are updated one at a time, and a rollout ends even if a worker or the leader
+ * crashes. */
 #include "common/json/value.h"
 #include "tests/sim/cluster.h"
 #include "tests/unit/test.h"
 
 #define PIPELINES 6u
 
-static struct cluster *started(uint64_t seed, uint32_t fail_percent)
+static struct cluster *start_cluster(uint64_t seed, uint32_t fail_percent)
 {
     struct cluster *cluster =
         cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = 3, .seed = seed, .fail_percent = fail_percent, .has_state = seed % 3 == 2 });
@@ -60,7 +61,7 @@ static bool is_over(void *cluster)
     return group(cluster)->last_version == 2 && group(cluster)->rollout.state != ROLLOUT_ROLLING && cluster_is_calm(cluster);
 }
 
-/* Every instance runs the active version, whichever that is. */
+/* Checks that every instance runs the group's active version. */
 static void check_whole(const struct cluster *cluster)
 {
     const char *wanted = group(cluster)->version == 2 ? "new" : group(cluster)->spec->pipelines.items[0].source;
@@ -71,9 +72,9 @@ static void check_whole(const struct cluster *cluster)
     }
 }
 
-TEST(never_more_than_one_instance_is_on_its_way)
+TEST(rollout_updates_one_instance_at_a_time)
 {
-    struct cluster *cluster = started(1, 0);
+    struct cluster *cluster = start_cluster(1, 0);
     update(cluster);
     while (!is_over(cluster)) {
         sim_run_ms(cluster->sim, 1);
@@ -86,10 +87,10 @@ TEST(never_more_than_one_instance_is_on_its_way)
     cluster_free(cluster);
 }
 
-TEST(whoever_dies_at_whatever_moment_the_rollout_ends)
+TEST(rollout_completes_after_a_crash_at_any_point)
 {
     for (uint64_t seed = 1; seed <= TEST_MANY(60, 8); seed++) {
-        struct cluster *cluster = started(seed, 0);
+        struct cluster *cluster = start_cluster(seed, 0);
         char name[4] = { 'w', '1', '\0' };
         update(cluster);
         sim_run_ms(cluster->sim, 5 + rng_below(sim_rng(cluster->sim), 120));
@@ -102,7 +103,8 @@ TEST(whoever_dies_at_whatever_moment_the_rollout_ends)
         sim_run_ms(cluster->sim, 3000);
         sim_restart(cluster->sim, name);
         sim_run_ms(cluster->sim, 3000);
-        if (group(cluster)->last_version == 1) update(cluster);            /* it died with the leader */
+        /* Resubmit the update if it was lost with the leader. */
+        if (group(cluster)->last_version == 1) update(cluster);
         CHECK(sim_run_until(cluster->sim, is_over, cluster, 120000));
         CHECK_STR(rollout_state_name(group(cluster)->rollout.state), "done");
         check_whole(cluster);
@@ -110,8 +112,8 @@ TEST(whoever_dies_at_whatever_moment_the_rollout_ends)
     }
 }
 
-/* ---- an update that waits for a broker ---- */
-#define IDLE_MS_MAX 3000u                /* far below the time that an update has */
+/* ---- Updates that wait for a broker ---- */
+#define IDLE_MS_MAX 3000u /* Longest allowed pipeline downtime, well below the update timeout. */
 
 static const char *idle_pipeline(struct cluster *cluster)
 {
@@ -130,12 +132,12 @@ static void trouble(struct cluster *cluster)
     default: name[0] = 'c'; sim_kill(sim, name); sim_run_ms(sim, 1000); sim_restart(sim, name); return;
     }
 }
-/* Half of the time the broker comes, else the update is taken back. */
-TEST(what_ran_goes_on_whatever_happens_while_an_update_waits)
+/* With even seeds the broker becomes reachable and the update completes. With odd seeds the update is rolled back. */
+TEST(previous_program_survives_faults_while_an_update_waits)
 {
     uint64_t first = test_setting("SIM_SEED", 1), count = test_setting("SIM_SEEDS", 60), longest_ms = 0;
     for (uint64_t seed = first; seed < first + count; seed++) {
-        struct cluster *cluster = started(seed, 0);
+        struct cluster *cluster = start_cluster(seed, 0);
         cluster->away = "new";
         update(cluster);
         sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), 2000));
@@ -144,7 +146,7 @@ TEST(what_ran_goes_on_whatever_happens_while_an_update_waits)
             idle_ms = idle_pipeline(cluster) == NULL ? 0 : idle_ms + 20;
             if (idle_ms > longest_ms) longest_ms = idle_ms;
             if (idle_ms > IDLE_MS_MAX) {
-                test_fail(__FILE__, __LINE__, "%.*s\nseed %u: %s stands still", TEXT_ARGS(sim_trace_text(cluster->sim)), (unsigned)seed,
+                test_fail(__FILE__, __LINE__, "%.*s\nseed %u: pipeline %s was down for too long", TEXT_ARGS(sim_trace_text(cluster->sim)), (unsigned)seed,
                           idle_pipeline(cluster));
                 break;
             }
@@ -155,19 +157,20 @@ TEST(what_ran_goes_on_whatever_happens_while_an_update_waits)
         check_whole(cluster);
         cluster_free(cluster);
     }
-    printf("%u updates waited, a pipeline stood still for %u ms at worst\n", (unsigned)count, (unsigned)longest_ms);
+    printf("%u waiting updates, longest pipeline downtime %u ms\n", (unsigned)count, (unsigned)longest_ms);
 }
 
-TEST(starts_that_fail_take_it_back_as_a_whole)
+TEST(failed_start_rolls_back_the_whole_group)
 {
     uint32_t rolled_back = 0;
     for (uint64_t seed = 1; seed <= TEST_MANY(40, 12); seed++) {
-        struct cluster *cluster = started(seed, 10);
+        struct cluster *cluster = start_cluster(seed, 10);
         update(cluster);
         CHECK(sim_run_until(cluster->sim, is_over, cluster, 200000));
         rolled_back += group(cluster)->rollout.state == ROLLOUT_ROLLED_BACK;
         check_whole(cluster);
         cluster_free(cluster);
     }
-    CHECK(rolled_back > 2 && rolled_back < TEST_MANY(40, 12) - 2);           /* both happen, whatever the times are */
+    /* The seeds must cover both completed and rolled-back updates. */
+    CHECK(rolled_back > 2 && rolled_back < TEST_MANY(40, 12) - 2);
 }

@@ -1,4 +1,4 @@
-/* The simulation as its users see it: actors, faults, the trace. */
+/* Implements the simulation's actors, fault injection and trace. */
 #include "tests/sim/sim.h"
 
 #include <openssl/crypto.h>
@@ -18,19 +18,19 @@ static struct sim_actor *find(const struct sim *sim, const char *name)
     for (unsigned i = 0; i < sim->actors_count; i++) {
         if (strcmp(sim->actors[i].name, name) == 0) return (struct sim_actor *)(uintptr_t)&sim->actors[i];
     }
-    fprintf(stderr, "no actor is called %s\n", name);
+    fprintf(stderr, "unknown actor %s\n", name);
     panic_at(__FILE__, __LINE__, "unknown actor");
 }
 
-/* What a process says whose disk fails because it is dead is of no interest. */
+/* Turns logging on or off. Logging is off while an actor is being killed, because its disk errors are expected. */
 static void set_log(bool is_on)
 {
     log_configure(&(struct log_options){ .fd = is_on ? 2 : -1, .node = "sim", .level = test_setting("SIM_LOG", 0) != 0 ? LOG_DEBUG : LOG_ERROR });
 }
 
-/* ---- lives of actors ---- */
+/* ---- Actor lifecycle ---- */
 
-struct turn {                            /* ticks of one life */
+struct turn { /* The periodic tick of one incarnation of a worker. */
     struct sim_actor *actor;
     uint32_t life;
 };
@@ -85,7 +85,7 @@ static void actor_stop(struct sim_actor *actor)
     set_log(true);
 }
 
-/* ---- faults ---- */
+/* ---- Fault injection ---- */
 
 void sim_kill(struct sim *sim, const char *name)
 {
@@ -170,7 +170,7 @@ bool sim_is_alive(const struct sim *sim, const char *name)
     return find(sim, name)->is_alive;
 }
 
-/* ---- running ---- */
+/* ---- Running the simulation ---- */
 
 bool sim_run_until(struct sim *sim, bool (*is_true)(void *arg), void *arg, uint64_t ms_max)
 {
@@ -203,7 +203,7 @@ uint32_t sim_run_until_leader(struct sim *sim, uint64_t ms_max)
     return sim_leader(sim);
 }
 
-/* ---- questions ---- */
+/* ---- Queries ---- */
 
 uint64_t sim_now_ms(const struct sim *sim)
 {
@@ -257,7 +257,7 @@ void *sim_model(const struct sim *sim, const char *name)
     return find(sim, name)->self;
 }
 
-/* ---- the trace ---- */
+/* ---- Trace ---- */
 
 void sim_trace(struct sim *sim, const char *who, const char *format, ...)
 {
@@ -279,7 +279,7 @@ void sim_trace_clear(struct sim *sim)
     text_builder_clear(&sim->trace);
 }
 
-/* ---- making and freeing ---- */
+/* ---- Setup and teardown ---- */
 
 static void set_default(uint32_t *option, uint32_t value)
 {
@@ -309,7 +309,8 @@ static struct sim_actor *add_actor(struct sim *sim, char kind, unsigned number)
 
 struct sim *sim_new(const struct sim_options *options)
 {
-    /* The same seed gives the same bytes whatever openssl.cnf says here: where it prefers P-384, handshakes took three quarters of the time. */
+    /* Ignore the host's openssl.cnf so that a seed behaves the same on every machine. A configuration that prefers
+     * P-384 would also make TLS handshakes dominate the run time. */
     INVARIANT(OPENSSL_init_crypto(OPENSSL_INIT_NO_LOAD_CONFIG, NULL) == 1);
     struct sim *sim = mem_zalloc(sizeof *sim);
     sim->options = *options;

@@ -1,12 +1,13 @@
-/* A seeded simulation on virtual time: coordinators with the product's own replicated log - the core of libraft, raft/ with its store, its
- * transport and its TLS - over disks, networks and clocks that are one sorted list of events. Same seed, same trace.
+/* Deterministic, single-threaded simulation on virtual time. Coordinators run the real replicated log (libraft and
+ * raft/, including storage, transport and TLS). One event queue drives their disks, network and clocks, so the same
+ * seed always produces the same trace.
  *
- * A coordinator "c1".."cN" is an application (`struct sim_app`) that opens a replog; a worker "w1".."wM" is a model (`struct sim_model`). They
- * talk over what sim_wire.h gives them. Killed actors lose all but their disk, and of that what was not synced; hung ones (SIGSTOP) lose nothing
- * and later get everything at once.
+ * A simulated process is called an actor. Coordinators ("c1", "c2", ...) implement struct sim_app, and workers ("w1",
+ * "w2", ...) implement struct sim_model. Actors communicate through sim_wire.h. A killed actor loses its memory and may
+ * lose unsynced disk writes. A hung actor behaves as after SIGSTOP and receives its pending events when it resumes.
  *
- * After every event it is checked that a term has one leader, that the same index holds the same command on every node, and that
- * the same applied index means the same hash. A violation ends the test program with the seed and the trace. */
+ * The simulation checks that each term has at most one leader, and that all nodes have the same command and state hash
+ * at each log index. A violation prints the seed and the trace and aborts the program. */
 #pragma once
 
 #include <stdbool.h>
@@ -20,84 +21,91 @@
 
 struct sim;
 
-#define SIM_WALL_MS 1000000u             /* wall time at virtual time 0 */
+#define SIM_WALL_MS 1000000u /* Wall clock time at virtual time 0. */
 
-struct sim_app {                         /* of a coordinator; members from on_change on may be NULL */
-    /* Opens the replog of this node, by options that name no directory; before that it calls sim_is_app. Also after a restart. */
+struct sim_app { /* Callbacks that implement a coordinator. on_change and on_apply may be NULL. */
+    /* Called on every start and restart. Must call sim_register_app() and then open the node's replicated log without
+     * specifying a directory. */
     void *(*create)(struct sim *sim, uint32_t node, void *arg);
-    void (*destroy)(void *app);          /* its process is gone already: nobody hears of it any more */
+    void (*destroy)(void *app); /* Frees the application. The actor is already dead and can send nothing. */
     uint64_t (*hash)(const void *app);
-    void (*on_change)(void *app, const struct replog_status *status);  /* before the product hears of it */
-    void (*on_apply)(void *app, uint64_t index);                       /* after the product has applied it */
+    /* Called when the Raft status changes, before the log owner's callback. */
+    void (*on_change)(void *app, const struct replog_status *status);
+    void (*on_apply)(void *app, uint64_t index); /* Called after the state machine has applied an entry. */
 };
 
-struct sim_model {                       /* of a worker; on_tick may be NULL */
+struct sim_model { /* Callbacks that implement a worker. on_tick may be NULL. */
     void *(*create)(struct sim *sim, const char *name, void *arg);
     void (*destroy)(void *model);
-    void (*on_tick)(void *model);                                      /* every tick_ms */
+    void (*on_tick)(void *model); /* Called every tick_ms milliseconds. */
 };
 
-struct sim_options {                     /* 0 or NULL: the default in brackets */
-    uint32_t coordinators;               /* [1], at most 7 */
-    uint32_t spares;                     /* further ones, that do not run until sim_restart */
-    uint32_t workers;                    /* at most 32 */
+struct sim_options { /* Fields that are 0 or NULL take their default values. */
+    uint32_t coordinators; /* Default 1. At most 7, including spares. */
+    uint32_t spares; /* Additional coordinators that stay down until sim_restart() is called. */
+    uint32_t workers; /* At most 32. */
     uint64_t seed;
-    const struct sim_app *app;           /* [a counter: see sim_counter.h] */
+    const struct sim_app *app; /* Defaults to the counter in sim_counter.h. */
     const struct sim_model *model;
-    void *arg;                           /* to both create functions */
-    uint32_t heartbeat_ms;               /* [30] */
-    uint32_t election_ms;                /* [300] */
-    uint32_t snapshot_threshold;         /* [1000] */
-    uint32_t network_ms_max;             /* [2] from 1 */
-    uint32_t disk_ms_max;                /* [3] from 1 */
-    uint32_t tick_ms;                    /* [100] */
+    void *arg; /* Passed to the create callbacks of `app` and `model`. */
+    uint32_t heartbeat_ms; /* Default 30. */
+    uint32_t election_ms; /* Default 300. */
+    uint32_t snapshot_threshold; /* Default 1000 log entries. */
+    uint32_t network_ms_max; /* Network latency is random between 1 ms and this value. Default 2. */
+    uint32_t disk_ms_max; /* Disk latency is random between 1 ms and this value. Default 3. */
+    uint32_t tick_ms; /* Default 100. */
 };
 
 struct sim *sim_new(const struct sim_options *options);
 void sim_free(struct sim *sim);
 void sim_run_ms(struct sim *sim, uint64_t ms);
-/* Runs until `is_true(arg)` holds after an event, or `ms_max` are over: then false. */
+/* Runs events until `is_true(arg)` holds. Returns false if `ms_max` milliseconds of virtual time pass first. */
 bool sim_run_until(struct sim *sim, bool (*is_true)(void *arg), void *arg, uint64_t ms_max);
-/* Runs until a leader is announced; its node id, 0 after ms_max. */
+/* Runs until a leader is elected and returns its node id. Returns 0 after `ms_max` milliseconds. */
 uint32_t sim_run_until_leader(struct sim *sim, uint64_t ms_max);
 
-/* ---- faults; names are "c1", "w1" ... ---- */
-void sim_kill(struct sim *sim, const char *name);         /* what its disk had not finished may or may not be there later */
-void sim_wipe(struct sim *sim, const char *name);         /* the disk of a killed coordinator is empty */
+/* ---- Fault injection (actors are identified by name, such as "c1" or "w1") ---- */
+/* Kills an actor. Its unsynced disk writes may or may not survive. */
+void sim_kill(struct sim *sim, const char *name);
+void sim_wipe(struct sim *sim, const char *name); /* Erases the disk of a killed coordinator. */
 void sim_restart(struct sim *sim, const char *name);
 void sim_hang(struct sim *sim, const char *name);
-void sim_set_clock(struct sim *sim, const char *name, int64_t ms);    /* its wall clock is so far ahead */
+void sim_set_clock(struct sim *sim, const char *name, int64_t ms); /* Sets the offset of the actor's wall clock. */
 void sim_resume(struct sim *sim, const char *name);
-void sim_cut(struct sim *sim, const char *a, const char *b);          /* nothing arrives, both ways */
+/* Blocks traffic between two actors in both directions. */
+void sim_cut(struct sim *sim, const char *a, const char *b);
 void sim_cut_one_way(struct sim *sim, const char *from, const char *to);
-void sim_reset(struct sim *sim, const char *a, const char *b);        /* their connections end, as by a firewall: both hear that */
-void sim_isolate(struct sim *sim, const char *name);                  /* cut from everybody */
+/* Closes all connections between two actors, as a firewall reset would. Both ends see the close. */
+void sim_reset(struct sim *sim, const char *a, const char *b);
+void sim_isolate(struct sim *sim, const char *name); /* Blocks all traffic to and from an actor. */
 void sim_heal_all(struct sim *sim);
 static inline void sim_kill_worker(struct sim *sim, const char *name) { sim_kill(sim, name); }
-bool sim_is_alive(const struct sim *sim, const char *name);           /* hung counts as alive */
-bool sim_are_in_touch(const struct sim *sim, const char *a, const char *b);       /* both work, and nothing is cut between them */
+bool sim_is_alive(const struct sim *sim, const char *name); /* A hung actor counts as alive. */
+/* Returns true if both actors are alive, neither is hung, and no traffic between them is blocked. */
+bool sim_are_in_touch(const struct sim *sim, const char *a, const char *b);
 
-/* ---- for applications and models ---- */
+/* ---- Interface for applications and models ---- */
 uint64_t sim_now_ms(const struct sim *sim);
 const struct sim_options *sim_options_of(const struct sim *sim);
-struct rng *sim_rng(struct sim *sim);                     /* the one source of chance */
-/* Between the creation of an application and its first command. */
+struct rng *sim_rng(struct sim *sim); /* Returns the seeded generator that all random choices must use. */
+/* Registers a node's application. Must be called before the node applies its first command. */
 void sim_is_app(struct sim *sim, uint32_t node, void *app);
-/* The next loop that is opened is of this actor, whose address is its name. */
+/* Selects the actor that owns the next event loop to be opened. The actor's name is also its host name. */
 void sim_enter(struct sim *sim, const char *actor);
-/* As replog_propose; `done` may be NULL. */
+/* Calls replog_propose() on a node. `done` may be NULL. */
 MUST_CHECK int sim_propose(struct sim *sim, uint32_t node, struct bytes command, replog_done_fn done, void *arg);
-/* The leader hands over to this one. */
+/* Transfers Raft leadership to `node`. */
 void sim_hand_over(struct sim *sim, uint32_t node);
 void sim_status(const struct sim *sim, uint32_t node, struct replog_status *out);
-uint32_t sim_leader(const struct sim *sim);               /* announced, of the highest term; 0: none */
-void *sim_app(const struct sim *sim, uint32_t node);      /* NULL: killed */
-void *sim_model(const struct sim *sim, const char *name); /* NULL: killed */
-/* All living coordinators have applied the same index. */
+/* Returns the id of the leader with the highest term, or 0 if there is none. */
+uint32_t sim_leader(const struct sim *sim);
+void *sim_app(const struct sim *sim, uint32_t node); /* Returns NULL if the coordinator is down. */
+void *sim_model(const struct sim *sim, const char *name); /* Returns NULL if the worker is down. */
+/* Returns true if all live coordinators have applied the same index. */
 bool sim_is_level(const struct sim *sim);
 
-/* ---- the trace ---- */
-/* Appends "[<now>] <who> <text>\n". */
+/* ---- Trace ---- */
+/* Appends the line "[<time>] <actor> <message>" to the trace. */
 void sim_trace(struct sim *sim, const char *who, const char *format, ...) PRINTF_LIKE(3, 4);
 struct text sim_trace_text(const struct sim *sim);
 void sim_trace_clear(struct sim *sim);

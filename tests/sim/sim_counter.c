@@ -1,3 +1,4 @@
+/* Implements the replicated counter that the Raft simulations use. */
 #include "tests/sim/sim_counter.h"
 
 #include <stdio.h>
@@ -54,7 +55,7 @@ static void counter_change(void *self, const struct replog_status *status)
     text_append_format(&name, "c%u", counter->node);
     memcpy(who, text_builder_cstr(&name), name.length + 1);
     text_builder_free(&name);
-    sim_trace(counter->sim, who, "leads term=%llu value=%llu", (unsigned long long)status->term, (unsigned long long)counter->value);
+    sim_trace(counter->sim, who, "elected term=%llu value=%llu", (unsigned long long)status->term, (unsigned long long)counter->value);
 }
 
 static void *counter_create(struct sim *sim, uint32_t node, void *arg)

@@ -1,4 +1,5 @@
-/* The smallest application: a counter. A command is 8 bytes, little endian, that are added; the hash is chained over all of them. */
+/* A minimal replicated application. Each command is a little-endian 64-bit number that is added to a counter. The state
+ * hash is chained over all commands. */
 #pragma once
 
 #include "tests/sim/sim.h"
@@ -15,5 +16,5 @@ struct sim_counter {
 };
 
 const struct sim_app *sim_counter_app(void);
-/* sim_propose of +amount. */
+/* Proposes to add `amount` to the counter. See sim_propose(). */
 MUST_CHECK int sim_counter_add(struct sim *sim, uint32_t node, uint64_t amount, replog_done_fn done, void *arg);

@@ -1,4 +1,4 @@
-/* Virtual time: a heap of events. */
+/* The simulation's event queue, a binary min-heap ordered by virtual time. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"

@@ -1,4 +1,4 @@
-/* What the files of the simulation share. */
+/* Internal types and functions of the simulator. */
 #pragma once
 
 #include "common/base/list.h"
@@ -11,9 +11,9 @@
 
 struct sim_event {
     uint64_t at_ms;
-    uint64_t sequence;                   /* ties are kept in order */
+    uint64_t sequence; /* Orders events that are scheduled for the same time. */
     void (*run)(void *arg);
-    void (*drop)(void *arg);             /* instead of run, when the simulation ends; may be NULL */
+    void (*drop)(void *arg); /* Called instead of `run` if the simulation ends first. May be NULL. */
     void *arg;
 };
 
@@ -21,45 +21,45 @@ struct sim_node;
 
 struct sim_actor {
     struct sim *sim;
-    unsigned at;                         /* in sim->actors */
+    unsigned at; /* Index in sim->actors. */
     char name[8];
     bool is_alive;
     bool is_hung;
-    int64_t clock_ms;                    /* its wall clock is so far ahead */
-    uint32_t life;                       /* events of a former life are void */
-    void *self;                          /* app or model */
-    struct sim_node *node;               /* NULL: a worker */
-    bool is_cut[SIM_ACTORS_MAX];         /* what it sends them does not arrive */
+    int64_t clock_ms; /* Offset of the actor's wall clock. */
+    uint32_t life; /* Incremented on every start and stop. Events of an earlier incarnation are ignored. */
+    void *self; /* The object returned by the create callback. */
+    struct sim_node *node; /* NULL for workers. */
+    bool is_cut[SIM_ACTORS_MAX]; /* Element i is true if traffic from this actor to actor i is blocked. */
 };
 
-struct sim_node {                        /* what a coordinator has, and what is looked at */
+struct sim_node { /* The storage and replicated log of a simulated coordinator. */
     struct sim_actor *actor;
     uint32_t id;
-    struct fake_disk disk;               /* survives its process */
-    struct rng disk_rng;                 /* of its own: what the disk does changes nobody's chances */
-    uint64_t owner;                      /* whose directory it is; 0: empty */
+    struct fake_disk disk; /* Persists across restarts. */
+    struct rng disk_rng; /* A separate generator, so that disk faults do not affect other random choices. */
+    uint64_t owner; /* Raft id that owns the data directory, or 0 if the directory is empty. */
     bool is_used;
-    struct replog *log;                  /* NULL: killed */
-    struct replog_options product;       /* what its owner asked for */
+    struct replog *log; /* NULL while the coordinator is down. */
+    struct replog_options product; /* The options that the application passed to replog_open(). */
 };
 
 struct sim {
     struct sim_options options;
     uint64_t now_ms;
     uint64_t sequence;
-    struct sim_event *events;            /* a binary heap */
+    struct sim_event *events; /* Binary min-heap of pending events. */
     size_t events_count;
     size_t events_capacity;
     struct rng rng;
     struct sim_actor actors[SIM_ACTORS_MAX];
     unsigned actors_count;
     struct sim_node nodes[SIM_COORDINATORS_MAX];
-    uint64_t directories;                /* made so far */
+    uint64_t directories; /* Number of data directories created so far. */
     struct text_builder trace;
-    uint64_t *command_hash;              /* by index; 0: not applied anywhere yet */
+    uint64_t *command_hash; /* Command hash for each log index, or 0 if no node has applied the index. */
     uint64_t *state_hash;
     size_t hashes_count;
-    uint64_t *term_leader;               /* by term: who was announced */
+    uint64_t *term_leader; /* Id of the leader of each term, or 0 if none was elected. */
     size_t terms_count;
 };
 
@@ -67,9 +67,11 @@ struct sim {
 void sim_schedule(struct sim *sim, uint64_t at_ms, void (*run)(void *arg), void (*drop)(void *arg), void *arg);
 bool sim_pop(struct sim *sim, uint64_t until_ms, struct sim_event *out);
 void sim_drop_events(struct sim *sim);
-uint64_t sim_chance_ms(struct sim *sim, uint32_t max_ms);            /* 1..max */
+uint64_t sim_chance_ms(struct sim *sim, uint32_t max_ms); /* Returns a random duration from 1 to max_ms. */
 
 /* ---- sim_node.c ---- */
-void sim_node_kill(struct sim_node *node);           /* before its application is destroyed */
-void sim_node_end(struct sim_node *node);            /* after that: the power of its disk is cut */
+/* Makes the node's disk fail within a few operations. Call before destroying the application. */
+void sim_node_kill(struct sim_node *node);
+/* Simulates a power failure of the node's disk. Call after destroying the application. */
+void sim_node_end(struct sim_node *node);
 __attribute__((noreturn)) void sim_violation(struct sim *sim, const char *what);

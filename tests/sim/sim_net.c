@@ -1,5 +1,5 @@
-/* common/net on virtual time: HTTP, WebSocket and all that uses them are the product's own code on top of it. The program of the simulation links
- * this instead of loop.c and connection.c. */
+/* Implements the event loop and connections of common/net on virtual time. The simulator links this file instead of
+ * loop.c and connection.c. The real HTTP and WebSocket code runs on top of it. */
 #include "tests/sim/sim_wire.h"
 
 #include <stdio.h>
@@ -17,12 +17,12 @@ struct listener {
     void *self;
 };
 struct net_timer {
-    struct list node;                    /* in loop->timers until it is stopped */
+    struct list node; /* Linked into loop->timers until the timer is stopped. */
     struct virtual_loop *loop;
     uint64_t repeat_ms;
     net_timer_fn fn;
     void *arg;
-    struct wire_call *call;              /* NULL: it has run */
+    struct wire_call *call; /* NULL after a one-shot timer has fired. */
 };
 
 static struct virtual_loop *virtual_of(struct net_loop *loop)
@@ -30,7 +30,7 @@ static struct virtual_loop *virtual_of(struct net_loop *loop)
     return container_of(loop, struct virtual_loop, loop);
 }
 
-/* ---- tasks of the next turn ---- */
+/* ---- Tasks for the next loop iteration ---- */
 static void run_tasks(struct virtual_loop *loop)
 {
     struct list batch;
@@ -99,7 +99,7 @@ void net_loop_defer(struct net_loop *loop, net_timer_fn fn, void *arg)
     loop_task_post(loop, &call->task);
 }
 
-/* ---- timers ---- */
+/* ---- Timers ---- */
 static void on_timer(void *arg)
 {
     struct net_timer *timer = arg;
@@ -124,12 +124,12 @@ void net_timer_stop(struct net_timer **timer)
     free(stopped);
 }
 
-/* ---- connections ---- */
+/* ---- Connections ---- */
 static struct wire_stream *stream_of(const struct connection *c)
 {
     return (struct wire_stream *)(void *)c->wsi;
 }
-/* The last that its owner hears. */
+/* Closes and frees the connection. on_closed is the last callback that the owner receives. */
 static void connection_over(struct connection *c)
 {
     struct net_loop *loop = c->loop;
@@ -213,7 +213,7 @@ void connection_detach(struct connection *c)
     c->events = &nobody;
     c->self = NULL;
 }
-/* The other side reads to the end and then closes; a dead one does not, and nothing is left to wait for. */
+/* Ends the output and waits for the peer to close. The deadline closes the connection if the peer never does. */
 void connection_finish(struct connection *c, uint64_t flush_ms)
 {
     c->is_finishing = true;
@@ -240,11 +240,12 @@ void connection_write_soon(struct connection *c, const void *data, size_t length
 size_t connection_unsent_bytes(const struct connection *c)
 {
     (void)c;
-    return 0;                            /* the kernel takes all of it, */
+    return 0; /* The simulated kernel has an unlimited send buffer. */
 }
 size_t connection_unacknowledged_bytes(const struct connection *c)
 {
-    return stream_of(c) != NULL && wire_is_stuck(stream_of(c));          /* and another kernel that is reached acknowledges it */
+    /* Data remains unacknowledged only during a network partition. */
+    return stream_of(c) != NULL && wire_is_stuck(stream_of(c));
 }
 void connection_bound_output(struct connection *c, int bytes_max)
 {
@@ -267,7 +268,7 @@ void connection_release_ip(struct connection *c)
     else map_remove_cstr(&c->loop->accepted_by_ip, c->peer);
 }
 
-/* ---- deadlines: looked for as often as the real loop does ---- */
+/* ---- Deadlines (checked at the same interval as in the real loop) ---- */
 static void on_sweep(void *arg)
 {
     struct net_loop *loop = arg;
@@ -284,7 +285,7 @@ void connection_set_deadline(struct connection *c, uint64_t after_ms)
     c->deadline_ms = after_ms == 0 ? 0 : wire_sim()->now_ms + after_ms;
 }
 
-/* ---- dialling and listening ---- */
+/* ---- Connecting and listening ---- */
 struct dial {
     struct wire_dial *wire;
     struct connection *connection;
@@ -341,7 +342,7 @@ void listener_close(struct listener *listener)
     free(listener);
 }
 
-/* ---- the loop ---- */
+/* ---- Event loop ---- */
 void loop_member_add(struct net_loop *loop, struct loop_member *member, void (*on_stop)(struct loop_member *member))
 {
     member->on_stop = on_stop;
@@ -391,7 +392,7 @@ void net_loop_stop(struct net_loop *loop)
 {
     if (loop->is_stopping) return;
     loop->is_stopping = true;
-    struct list stopping;                                    /* on_stop may remove any member, itself included */
+    struct list stopping; /* Use a separate list, because on_stop may remove any member, including its own. */
     list_init(&stopping);
     while (!list_is_empty(&loop->members)) {
         struct list *node = loop->members.next;
@@ -407,10 +408,10 @@ void net_loop_stop(struct net_loop *loop)
 int net_loop_run_until(struct net_loop *loop, const bool *is_done, uint64_t timeout_ms)
 {
     (void)loop, (void)is_done, (void)timeout_ms;
-    UNREACHABLE();                       /* nobody joins */
+    UNREACHABLE(); /* The blocking join procedure is not used in the simulation. */
 }
 
-/* Only at the end of a process: everything that is under way ends now. */
+/* Completes pending operations and closes all connections immediately. Called only when a process is torn down. */
 void net_loop_run(struct net_loop *net_loop)
 {
     struct virtual_loop *loop = virtual_of(net_loop);
@@ -425,7 +426,7 @@ void net_loop_close(struct net_loop *loop)
     map_free(&loop->accepted_by_ip);
     virtual_of(loop)->is_dead = true;
 }
-/* Timers of a killed process that nobody has stopped. */
+/* Frees the loop and any timers that the killed process left running. */
 void wire_loop_free(struct virtual_loop *loop)
 {
     LIST_EACH(node, &loop->loop.timers) free(container_of(node, struct net_timer, node));

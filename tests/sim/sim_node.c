@@ -1,5 +1,5 @@
-/* What a coordinator of the simulation has instead of a machine: a disk and a directory; and a look at what it replicates. The program of the
- * simulation has these functions itself instead of raft/directory.c and common/base/process_copy.c, and gets between an owner and its replog (--wrap). */
+/* Gives each simulated coordinator a disk and a data directory, and checks Raft's safety properties. This file replaces
+ * raft/directory.c and common/base/process_copy.c, and intercepts replog_open() with the linker's --wrap option. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,8 +10,8 @@
 #include "raft/transport.h"
 #include "tests/sim/sim_wire.h"
 
-#define LOG_FILE_BYTES_HERE 8192u        /* files change often */
-#define CALLS_OF_A_BATCH 6u              /* at most about so many, if a new file begins */
+#define LOG_FILE_BYTES_HERE 8192u /* Log files are small so that they rotate often. */
+#define CALLS_OF_A_BATCH 6u /* Approximate number of disk operations in a write batch that starts a new log file. */
 #define PROPOSAL_MS 5000u
 
 static struct sim *sim_of(const struct sim_node *node)
@@ -26,7 +26,7 @@ void sim_violation(struct sim *sim, const char *what)
     panic_at(__FILE__, __LINE__, what);
 }
 
-/* ---- the directory, by the name of the actor ---- */
+/* ---- Data directory (the path is the actor's name) ---- */
 
 static struct sim_node *node_at(const char *path)
 {
@@ -69,7 +69,7 @@ uint32_t replog_stored_id(const char *path)
 int replog_recover(const char *path, const char *address, uint64_t *index, uint64_t *term, struct text_builder *damage, struct text_builder *why)
 {
     (void)path, (void)address, (void)index, (void)term, (void)damage, (void)why;
-    UNREACHABLE();                       /* no test of the simulation does that */
+    UNREACHABLE(); /* The simulation does not test disaster recovery. */
 }
 
 void replog_inspect(const char *path, replog_visit_fn visit, void *arg)
@@ -81,7 +81,7 @@ void replog_inspect(const char *path, replog_visit_fn visit, void *arg)
 int replog_begin(const char *path, uint32_t id, struct bytes state, uint64_t index, struct text_builder *why)
 {
     (void)path, (void)id, (void)state, (void)index, (void)why;
-    UNREACHABLE();                       /* nor that */
+    UNREACHABLE(); /* The simulation does not test restoring a backup. */
 }
 
 int __wrap_disk_open(struct disk *out, const char *directory, struct text_builder *why);
@@ -99,7 +99,7 @@ void __wrap_disk_close(struct disk *disk)
     (void)disk;
 }
 
-/* No copies of this process: the log then writes its snapshots itself. */
+/* Refuses to fork, which makes the log write its snapshots in the current process. */
 int process_copy_begin(struct process_copy *copy, process_copy_fn write, void *self)
 {
     (void)copy, (void)write, (void)self;
@@ -112,7 +112,7 @@ int process_copy_finish(struct process_copy *copy, struct bytes_buffer *out)
     UNREACHABLE();
 }
 
-/* ---- what must always hold ---- */
+/* ---- Safety checks ---- */
 
 static void grow(uint64_t **array, size_t *count, uint64_t index)
 {
@@ -130,8 +130,8 @@ static void check_hashes(struct sim *sim, uint64_t index, uint64_t command, uint
     grow(&sim->state_hash, &sim->hashes_count, index);
     command |= 1;
     state |= 1;
-    if (sim->command_hash[index] != 0 && sim->command_hash[index] != command) sim_violation(sim, "two commands at one index");
-    if (sim->state_hash[index] != 0 && sim->state_hash[index] != state) sim_violation(sim, "two states at one index");
+    if (sim->command_hash[index] != 0 && sim->command_hash[index] != command) sim_violation(sim, "nodes applied different commands at the same index");
+    if (sim->state_hash[index] != 0 && sim->state_hash[index] != state) sim_violation(sim, "nodes have different states at the same index");
     sim->command_hash[index] = command;
     sim->state_hash[index] = state;
 }
@@ -145,7 +145,7 @@ static void check_one_leader(struct sim *sim, uint64_t term, uint32_t id)
     sim->term_leader[term] = id;
 }
 
-/* ---- between an owner and its log ---- */
+/* ---- Intercepted log callbacks ---- */
 
 static int node_apply(void *self, uint64_t index, struct bytes command)
 {
@@ -219,7 +219,7 @@ int __wrap_replog_open(struct replog **out, uv_loop_t *loop, const struct replog
     return rc;
 }
 
-/* ---- questions and proposals ---- */
+/* ---- Status and proposals ---- */
 
 void sim_status(const struct sim *sim, uint32_t id, struct replog_status *out)
 {
@@ -251,7 +251,7 @@ void sim_is_app(struct sim *sim, uint32_t id, void *app)
     sim->nodes[id - 1].actor->self = app;
 }
 
-/* ---- the end of a process ---- */
+/* ---- Crashes ---- */
 
 void sim_node_kill(struct sim_node *node)
 {

@@ -1,4 +1,5 @@
-/* common/net/http_tunnel.h over streams of the simulation: the descriptor of a tunnel is the number of its stream. */
+/* Implements common/net/http_tunnel.h on simulated streams. A tunnel's file descriptor is WIRE_FIRST_FD plus the index
+ * of its stream. */
 #include "common/base/mem.h"
 #include "common/net/http_internal.h"
 #include "common/net/http_tunnel.h"

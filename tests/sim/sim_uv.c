@@ -1,5 +1,5 @@
-/* The part of libuv that raft/ and workers use, on virtual time. The program of the simulation has these functions itself, so the library's are not called.
- * What runs in a thread of the pool takes a while of the disk, and then happens at once. */
+/* Implements the subset of libuv that raft/ and the worker use, on virtual time. These definitions override the
+ * library's. A thread pool job runs atomically after a random disk latency. */
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <stdlib.h>
@@ -12,16 +12,16 @@
 #include "coordinator/sandbox.h"
 #include "tests/sim/sim_wire.h"
 
-#define FIRST_ADDRESS 0x0a000001u        /* 10.0.0.1 is the first actor */
+#define FIRST_ADDRESS 0x0a000001u /* The first actor has the IP address 10.0.0.1. */
 #define READ_BYTES 65536u
 
-struct tcp {                             /* behind a uv_tcp_t */
+struct tcp { /* Simulation state of a uv_tcp_t. */
     uv_tcp_t *handle;
-    struct wire_stream *stream;          /* NULL: none yet, or ended */
+    struct wire_stream *stream; /* NULL if the socket is not connected. */
     struct wire_dial *dial;
     struct wire_port port;
     uint16_t number;
-    struct wire_stream *arrived;         /* not accepted yet */
+    struct wire_stream *arrived; /* Incoming connection that is waiting for uv_accept(). */
     unsigned patience_ms;
     bool is_reading, is_listening;
 };
@@ -31,7 +31,7 @@ static struct tcp *tcp_of(const uv_handle_t *handle)
     return handle->u.reserved[0];
 }
 
-/* ---- timers ---- */
+/* ---- Timers ---- */
 
 static void on_timer(void *arg)
 {
@@ -78,7 +78,7 @@ uint64_t uv_now(const uv_loop_t *loop)
     return wire_sim()->now_ms;
 }
 
-/* ---- the end of a turn ---- */
+/* ---- Prepare handles, which run at the end of each loop iteration ---- */
 
 static void on_prepare(void *arg)
 {
@@ -104,7 +104,7 @@ int uv_prepare_start(uv_prepare_t *prepare, uv_prepare_cb fn)
     return 0;
 }
 
-/* ---- work in the pool, and names ---- */
+/* ---- Thread pool and name resolution ---- */
 
 static void on_work(void *arg)
 {
@@ -175,7 +175,7 @@ void uv_freeaddrinfo(struct addrinfo *found)
 int uv_cancel(uv_req_t *request)
 {
     (void)request;
-    return UV_EBUSY;                     /* a thread has it already */
+    return UV_EBUSY; /* Behave as if a pool thread had already started the request. */
 }
 
 /* ---- TCP ---- */
@@ -239,7 +239,7 @@ int uv_fileno(const uv_handle_t *handle, uv_os_fd_t *fd)
     return UV_EBADF;
 }
 
-/* Of a real socket only its patience counts here. */
+/* Adopts a simulated stream. If `fd` is a real socket, copies its TCP_USER_TIMEOUT and closes it. */
 int uv_tcp_open(uv_tcp_t *handle, uv_os_sock_t fd)
 {
     struct tcp *tcp = tcp_of((uv_handle_t *)handle);
@@ -345,10 +345,10 @@ int uv_try_write(uv_stream_t *stream, const uv_buf_t buffers[], unsigned count)
 size_t uv_stream_get_write_queue_size(const uv_stream_t *stream)
 {
     (void)stream;
-    return 0;                            /* the kernel takes all of it */
+    return 0; /* The simulated kernel has an unlimited send buffer. */
 }
 
-/* ---- closing ---- */
+/* ---- Closing handles ---- */
 
 static void on_closed(void *arg)
 {

@@ -1,3 +1,4 @@
+/* Implements the clocks, event loops and streams of the simulated kernel. */
 #include "tests/sim/sim_wire.h"
 
 #include <stdlib.h>
@@ -6,10 +7,10 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 
-#define AGAIN_MS 5u                      /* what is cut, or waits for a stopped process, is tried again */
+#define AGAIN_MS 5u /* Retry interval for events that are blocked by a partition or a hung process. */
 #define STREAMS_MAX (1u << 20)
 
-struct piece {                           /* of a stream, on its way */
+struct piece { /* Stream data in flight. */
     struct list node;
     struct bytes_buffer bytes;
     uint64_t arrives_ms;
@@ -18,8 +19,8 @@ struct piece {                           /* of a stream, on its way */
 
 static struct {
     struct sim *sim;
-    struct sim_actor *entered;           /* whose loop is opened next */
-    struct virtual_loop *current;        /* whose code has run since the last wire_leave */
+    struct sim_actor *entered; /* Owner of the next loop to be opened. */
+    struct virtual_loop *current; /* Loop whose code has run since the last wire_leave(). */
     struct wire_stream **streams;
     uint32_t streams_count;
     struct list ports;
@@ -38,7 +39,7 @@ struct sim_actor *wire_actor(const char *name)
     return NULL;
 }
 
-/* ---- clocks ---- */
+/* ---- Clocks ---- */
 
 uint64_t __wrap_clock_monotonic_ns(void);
 uint64_t __wrap_clock_monotonic_ms(void);
@@ -60,7 +61,7 @@ uint64_t __wrap_clock_wall_ms(void)
     return __wrap_clock_monotonic_ms() + SIM_WALL_MS + (uint64_t)(actor == NULL ? 0 : actor->clock_ms);
 }
 
-/* ---- loops ---- */
+/* ---- Loops ---- */
 
 void sim_enter(struct sim *sim, const char *actor)
 {
@@ -82,7 +83,7 @@ struct virtual_loop *wire_loop_new(void)
 
 struct virtual_loop *wire_loop_of(const uv_loop_t *loop)
 {
-    if (loop->data != NULL) return loop->data;       /* of a data thread */
+    if (loop->data != NULL) return loop->data; /* A data thread's loop points to the virtual loop of its worker. */
     return container_of(container_of((uv_loop_t *)(uintptr_t)loop, struct net_loop, uv), struct virtual_loop, loop);
 }
 
@@ -104,7 +105,7 @@ void wire_leave(void)
     }
 }
 
-/* ---- calls ---- */
+/* ---- Scheduled calls ---- */
 
 static void make_call(struct wire_call *call)
 {
@@ -162,7 +163,7 @@ void wire_end_first_timer(struct virtual_loop *loop)
     make_call(container_of(loop->calls.next, struct wire_call, node));
 }
 
-/* ---- streams ---- */
+/* ---- Streams ---- */
 
 static void on_incoming(void *arg);
 
@@ -227,7 +228,8 @@ bool wire_is_stuck(const struct wire_stream *s)
     return s->actor->is_cut[s->peer->actor->at] && !list_is_empty(&s->peer->incoming);
 }
 
-/* The kernel of who sends gives up; it does not tell the other end, which it cannot reach. */
+/* Closes the sending end if its user timeout has expired, and returns true in that case. The unreachable peer is not
+ * notified. */
 static bool has_lost_patience(struct wire_stream *s, const struct piece *unacknowledged)
 {
     bool is_late = s->patience_ms != 0 && wire.sim->now_ms > unacknowledged->arrives_ms + s->patience_ms;
@@ -276,7 +278,7 @@ struct wire_stream *wire_stream_at(int at)
     return wire.streams[at];
 }
 
-/* ---- ports and dials ---- */
+/* ---- Listening and connecting ---- */
 
 void wire_listen(struct wire_port *port, struct virtual_loop *loop, uint16_t number, void (*on_accept)(void *self, struct wire_stream *stream), void *self)
 {
@@ -288,7 +290,7 @@ struct wire_dial {
     struct virtual_loop *from;
     struct sim_actor *to;
     uint16_t port;
-    wire_dialled_fn on_done;             /* NULL: given up */
+    wire_dialled_fn on_done; /* NULL if the attempt was canceled. */
     void *self;
 };
 
@@ -301,7 +303,7 @@ static struct wire_port *find_port(const struct sim_actor *actor, uint16_t numbe
     return NULL;
 }
 
-struct arrival {                         /* a connection in the backlog */
+struct arrival { /* A connection in the listen backlog. */
     struct wire_stream *stream;
     uint16_t port;
 };
@@ -365,7 +367,7 @@ void wire_give_up(struct wire_dial *dial)
     dial->on_done = NULL;
 }
 
-/* ---- lives ---- */
+/* ---- Lifecycle ---- */
 
 void wire_kill(struct sim_actor *actor)
 {

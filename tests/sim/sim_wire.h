@@ -1,79 +1,84 @@
-/* What a kernel gives to a process, on virtual time: a loop to be called from, ports, and byte streams. sim_net makes common/net of it, and
- * sim_uv the part of libuv that raft/ and workers use.
+/* The simulated kernel, which provides event loops, listening ports and byte streams. sim_net.c and sim_uv.c implement
+ * common/net and a subset of libuv on top of it.
  *
- * A stream is TCP: nothing of it is lost or overtakes. What is cut arrives when it is healed; what a stopped process is sent waits for it, and
- * a connection to it opens all the same, because kernels do that; the streams of a dead process end. */
+ * Streams are reliable and ordered, like TCP. Data sent during a partition arrives when the partition heals.
+ * Connections to a hung process still open, and their data is queued until the process resumes. Killing a process
+ * closes its streams. */
 #pragma once
 
 #include "common/net/internal.h"
 #include "tests/sim/sim_internal.h"
 
 struct virtual_loop {
-    struct net_loop loop;                /* as common/net sees it; its `uv` is what users of libuv see */
-    struct list node;                    /* of all loops of the simulation */
+    struct net_loop loop; /* The common/net loop. Its `uv` field is the libuv loop. */
+    struct list node; /* Entry in the list of all loops. */
     struct sim_actor *actor;
-    struct list calls;                   /* struct wire_call, to be made */
-    struct list prepares;                /* struct wire_prepare */
-    bool has_turn;                       /* an event for the tasks is scheduled */
+    struct list calls; /* Pending calls (struct wire_call). */
+    struct list prepares; /* Active prepare callbacks (struct wire_prepare). */
+    bool has_turn; /* True if an event is scheduled to run the pending tasks. */
     bool is_dead;
 };
 
-struct virtual_loop *wire_loop_new(void);                            /* of the actor that was entered last */
-void wire_loop_free(struct virtual_loop *loop);                      /* when the simulation ends */
+struct virtual_loop *wire_loop_new(void); /* Creates a loop for the actor selected by sim_enter(). */
+void wire_loop_free(struct virtual_loop *loop); /* Called when the simulation ends. */
 struct virtual_loop *wire_loop_of(const uv_loop_t *loop);
-/* Before anything of the product is called from outside, and after it. */
+/* Call wire_enter() before running an actor's code, and wire_leave() afterwards to run its prepare callbacks. */
 void wire_enter(struct virtual_loop *loop);
 void wire_leave(void);
 
-/* ---- calls at a time ---- */
+/* ---- Scheduled calls ---- */
 struct wire_call {
     struct list node;
     struct virtual_loop *loop;
-    void (*run)(void *arg);              /* NULL: made, or taken back; its event frees it */
+    void (*run)(void *arg); /* NULL once the call has run or been canceled. The scheduled event frees the struct. */
     void *arg;
-    bool is_timer;                       /* of a dead process only what is due comes; everything else that is under way ends */
+    /* True for a timer with a nonzero delay. Teardown of a dead process skips such timers and runs all other calls. */
+    bool is_timer;
 };
 struct wire_call *wire_call(struct virtual_loop *loop, uint64_t after_ms, bool is_timer, void (*run)(void *arg), void *arg);
 void wire_take_back(struct wire_call **call);
-/* Of a dead process: makes the next call; false: there is none. */
+/* Runs the next pending non-timer call of a dead process. Returns false if there is none. */
 bool wire_end_one(struct virtual_loop *loop);
-void wire_end_first_timer(struct virtual_loop *loop);                /* the one that was set first, though it is not due */
+void wire_end_first_timer(struct virtual_loop *loop); /* Fires the loop's oldest timer before it is due. */
 
-/* ---- what happens at the end of each turn of a loop ---- */
+/* ---- Callbacks at the end of each loop iteration ---- */
 struct wire_prepare {
     struct list node;
     void (*run)(void *arg);
     void *arg;
 };
 
-/* ---- streams ---- */
-struct wire_events {                     /* of one end */
+/* ---- Streams ---- */
+struct wire_events { /* Callbacks for one end of a stream. */
     void (*on_data)(void *self, struct bytes data);
-    void (*on_end)(void *self);          /* the last that it hears */
+    void (*on_end)(void *self); /* Called when the stream has ended. No callbacks follow. */
     bool (*is_reading)(const void *self);
 };
-struct wire_stream {                     /* one end; kept until the simulation ends, so that late events find it */
-    uint32_t at;                         /* in the list of all */
+/* One end of a stream. It stays allocated until the simulation ends, because pending events may refer to it. */
+struct wire_stream {
+    uint32_t at; /* Index in the array of all streams. */
     struct sim_actor *actor;
     uint32_t life;
     struct wire_stream *peer;
-    const struct wire_events *events;    /* NULL: not accepted yet */
+    const struct wire_events *events; /* NULL until the connection is accepted. */
     void *self;
-    uint32_t patience_ms;                /* given up when what it sends arrives nowhere for so long; 0: never */
+    /* Like TCP_USER_TIMEOUT, closes the stream if sent data stays undelivered for this long. 0 disables the timeout. */
+    uint32_t patience_ms;
     struct list incoming;
     uint64_t last_arrival_ms;
-    bool has_event;                      /* one is scheduled for `incoming` */
-    bool is_over;                        /* this end is gone: what comes is thrown away */
+    bool has_event; /* True if an event is scheduled to deliver `incoming`. */
+    bool is_over; /* True if this end is closed and discards incoming data. */
     bool has_said_end;
 };
 void wire_attach(struct wire_stream *stream, const struct wire_events *events, void *self);
-/* To the other end; what is written in the same millisecond travels together. */
+/* Sends data to the peer. Writes that arrive in the same millisecond are delivered together. */
 void wire_send(struct wire_stream *stream, const void *data, size_t length, bool is_end);
 void wire_close(struct wire_stream *stream);
-void wire_reset(const struct sim_actor *a, const struct sim_actor *b);           /* all streams between them */
-bool wire_is_stuck(const struct wire_stream *stream);                /* what it sent waits for a cut network */
+void wire_reset(const struct sim_actor *a, const struct sim_actor *b); /* Closes all streams between two actors. */
+/* Returns true if a partition is blocking data that the stream has sent. */
+bool wire_is_stuck(const struct wire_stream *stream);
 struct wire_stream *wire_stream_at(int at);
-#define WIRE_FIRST_FD (1 << 24)          /* for uv_tcp_open: this and `at` stand for a stream */
+#define WIRE_FIRST_FD (1 << 24) /* uv_tcp_open() treats the descriptor WIRE_FIRST_FD + i as the stream with index i. */
 
 struct wire_port {
     struct list node;
@@ -84,14 +89,14 @@ struct wire_port {
 };
 void wire_listen(struct wire_port *port, struct virtual_loop *loop, uint16_t number, void (*on_accept)(void *self, struct wire_stream *stream), void *self);
 
-/* stream NULL: refused. */
+/* Called when a connection attempt completes. `stream` is NULL if the connection was refused. */
 typedef void (*wire_dialled_fn)(void *self, struct wire_stream *stream);
 struct wire_dial *wire_dial(struct virtual_loop *loop, struct sim_actor *to, uint16_t port, wire_dialled_fn on_done, void *self);
-void wire_give_up(struct wire_dial *dial);                           /* on_done never comes */
+void wire_give_up(struct wire_dial *dial); /* Cancels a connection attempt without calling its callback. */
 
-struct sim_actor *wire_actor(const char *name);                      /* NULL: there is none */
+struct sim_actor *wire_actor(const char *name); /* Returns NULL if no actor has this name. */
 struct sim *wire_sim(void);
-/* The process of an actor is gone: nothing leaves it any more, and its streams end. */
+/* Closes the streams of a killed actor and marks its loops as dead. */
 void wire_kill(struct sim_actor *actor);
 void wire_begin(struct sim *sim);
 void wire_end(void);

@@ -1,5 +1,5 @@
-/* What pipelines remember, while one fault follows the other. As long as only one thing is out of order at a time nothing may be forgotten, and nothing
- * stands still once that is mended. */
+/* Simulates faults with stateful pipelines. With one fault at a time, no state may be lost, and every pipeline must
+ * make progress after the fault is repaired. */
 #include "tests/sim/cluster.h"
 #include "tests/unit/test.h"
 
@@ -21,7 +21,7 @@ static uint32_t states_lost(const struct cluster *cluster)
     return sum;
 }
 
-TEST(a_killed_worker_is_followed_by_its_standby)
+TEST(standby_takes_over_from_a_killed_worker)
 {
     struct cluster *cluster = started(2, 1, 42);
     CHECK(sim_run_until(cluster->sim, cluster_is_safe, cluster, 5000));
@@ -45,8 +45,8 @@ static bool runs_on_w2(void *arg)
     return strcmp(cluster->pipelines[0].holder, "w2") == 0;
 }
 
-/* At whatever moment between two signs of life it stops. */
-TEST(a_frozen_worker_is_followed_by_its_standby_within_300_ms)
+/* Each seed freezes the primary at a different point in the ping interval. */
+TEST(standby_takes_over_from_a_frozen_worker_within_300_ms)
 {
     for (uint64_t seed = 1; seed <= 20; seed++) {
         struct cluster *cluster = started(2, 1, seed);
@@ -56,13 +56,14 @@ TEST(a_frozen_worker_is_followed_by_its_standby_within_300_ms)
         CHECK(sim_run_until(cluster->sim, runs_on_w2, cluster, 300));
         cluster_repair(cluster);
         CHECK(sim_run_until(cluster->sim, cluster_is_safe, cluster, 5000));
-        CHECK_INT(control_worker(cluster_state(cluster), "w1")->lost_at_ms, 0);          /* a wrong suspicion: it cost a switch */
+        /* The short freeze caused a takeover, but w1 was never declared lost. */
+        CHECK_INT(control_worker(cluster_state(cluster), "w1")->lost_at_ms, 0);
         CHECK_INT(states_lost(cluster), 0);
         cluster_free(cluster);
     }
 }
 
-TEST(two_workers_killed_at_once_are_a_loss_that_is_told)
+TEST(killing_primary_and_standby_together_reports_a_state_loss)
 {
     struct cluster *cluster = started(3, 1, 43);
     CHECK(sim_run_until(cluster->sim, cluster_is_safe, cluster, 5000));
@@ -77,7 +78,7 @@ TEST(two_workers_killed_at_once_are_a_loss_that_is_told)
     cluster_free(cluster);
 }
 
-/* Somebody reads the inputs of each pipeline. */
+/* Returns true if every pipeline acknowledges new inputs within 300 ms. */
 static bool all_go_on(struct cluster *cluster)
 {
     uint64_t before[CLUSTER_PIPELINES_MAX];
@@ -88,7 +89,7 @@ static bool all_go_on(struct cluster *cluster)
     return do_all;
 }
 
-/* Returns what it was. */
+/* Injects one random fault and returns its description. */
 static const char *one_fault(struct cluster *cluster)
 {
     struct sim *sim = cluster->sim;
@@ -101,24 +102,24 @@ static const char *one_fault(struct cluster *cluster)
     case 2: sim_kill(sim, worker); return "killed a worker";
     case 3: sim_kill(sim, coordinator); return "killed a coordinator";
     case 4: sim_hang(sim, worker); return "froze a worker";
-    case 5: sim_isolate(sim, worker); return "cut a worker off";
-    case 6: if (strcmp(worker, other) != 0) sim_cut(sim, worker, other); return "cut two workers off from each other";
-    case 7: sim_cut(sim, worker, coordinator); return "cut a worker off from a coordinator";
+    case 5: sim_isolate(sim, worker); return "isolated a worker";
+    case 6: if (strcmp(worker, other) != 0) sim_cut(sim, worker, other); return "partitioned two workers from each other";
+    case 7: sim_cut(sim, worker, coordinator); return "partitioned a worker from a coordinator";
     }
     UNREACHABLE();
 }
 
-/* SIM_SEED=324 SIM_SEEDS=1 repeats one, SIM_SEEDS=10000 searches. */
-TEST(one_fault_after_the_other_makes_nothing_forgotten)
+/* Set SIM_SEED=324 SIM_SEEDS=1 to repeat one seed, or SIM_SEEDS=10000 for a longer search. */
+TEST(sequential_faults_lose_no_state)
 {
     uint64_t first = test_setting("SIM_SEED", 1), count = test_setting("SIM_SEEDS", TEST_MANY(100, 20));
     for (uint64_t seed = first; seed < first + count; seed++) {
         struct cluster *cluster = started(3, 3, seed);
-        const char *fault = "nothing happened yet";
+        const char *fault = "no fault yet";
         for (uint32_t i = 0; i <= FAULTS; i++) {
             bool is_safe = sim_run_until(cluster->sim, cluster_is_safe, cluster, 90000);
             if (!is_safe || !all_go_on(cluster) || states_lost(cluster) > 0) {
-                test_fail(__FILE__, __LINE__, "%.*s\nseed %u, fault %u (%s): %u forgotten; %s", TEXT_ARGS(sim_trace_text(cluster->sim)), (unsigned)seed,
+                test_fail(__FILE__, __LINE__, "%.*s\nseed %u, fault %u (%s): %u states lost; %s", TEXT_ARGS(sim_trace_text(cluster->sim)), (unsigned)seed,
                           (unsigned)i, fault, (unsigned)states_lost(cluster), cluster_complaint(cluster));
                 break;
             }

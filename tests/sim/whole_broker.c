@@ -1,4 +1,5 @@
-/* A broker of MQTT 5 with one session that is kept, the devices that feed it, and the judge of what comes back (whole.h). Input n has the number n. */
+/* A model MQTT 5 broker with one persistent session. It generates inputs numbered from 1 and checks the results against
+ * the invariants in system.h. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -9,52 +10,53 @@
 #include "tests/sim/whole.h"
 #include "worker/mqtt/codec.h"
 
-#define WINDOW 20u                       /* of each direction */
+#define WINDOW 20u /* Maximum number of in-flight messages in each direction. */
 
 struct client {
     struct list node;
-    struct whole_broker *broker;
+    struct system_broker *broker;
     struct wire_stream *stream;
     struct bytes_buffer in;
-    bool is_cut;                         /* behind the packet at hand */
+    bool is_cut; /* True if the connection is to be closed after the current packet. */
 };
-struct input {                           /* sent, and not acknowledged */
+struct input { /* An input that was sent and awaits PUBACK. */
     uint64_t number;
     uint16_t id;
 };
-struct result {                          /* received, and not released */
-    uint16_t id;                         /* 0: the place is free */
+struct result { /* A result that was received and awaits PUBREL. */
+    uint16_t id; /* Packet id, or 0 if the slot is free. */
     struct bytes_buffer payload;
 };
-struct whole_broker {
+struct system_broker {
     struct cluster *cluster;
     struct net_loop *loop;
     struct net_timer *devices;
     struct wire_port port;
     struct list clients;
-    struct client *holder;               /* of the session; NULL: nobody is connected */
+    struct client *holder; /* Client that holds the session, or NULL. */
     bool has_session, is_subscribed, reuses_ids, has_load;
-    enum whole_marks treatment;
-    bool has_mark[128];                  /* by the last letter of its topic */
+    enum system_marks treatment;
+    bool has_mark[128]; /* Fence marks, indexed by the last character of their topic. */
     uint32_t answers_to_lose;
-    uint64_t sent;                       /* inputs, for the first time */
+    uint64_t sent; /* Number of inputs sent, excluding redeliveries. */
     uint16_t last_id;
     struct input inputs[WINDOW];
     uint32_t inputs_count;
     struct result results[WINDOW];
-    uint64_t times;                      /* of the last result that was passed on */
-    struct whole_counts counts;
+    uint64_t times; /* The "times" field of the last delivered result. */
+    struct system_counts counts;
 };
 
-/* ---- what must be true ---- */
-static void require(const struct whole_broker *b, bool is_true, const char *what, uint64_t number)
+/* ---- Invariants ---- */
+static void require(const struct system_broker *b, bool is_true, const char *what, uint64_t number)
 {
     char sentence[160];
     if (is_true) return;
     (void)snprintf(sentence, sizeof sentence, "%s (number %" PRIu64 ", %" PRIu64 " results so far)", what, number, b->counts.results);
     sim_violation(wire_sim(), sentence);
 }
-/* A worker may have been told what only one coordinator has applied yet. */
+/* Returns the most recent control state of any coordinator. A worker may act on an entry that only one coordinator has
+ * applied. */
 static const struct control *newest_state(const struct cluster *cluster)
 {
     const struct control *newest = NULL;
@@ -64,18 +66,19 @@ static const struct control *newest_state(const struct cluster *cluster)
     }
     return newest;
 }
-static void require_known_by(const struct whole_broker *b, const struct instance *instance, const struct worker *worker, uint64_t epoch, uint64_t number)
+static void require_known_by(const struct system_broker *b, const struct instance *instance, const struct worker *worker, uint64_t epoch, uint64_t number)
 {
     const void *process = sim_model(wire_sim(), worker->id);
     uint64_t made;
-    if (process == NULL || !whole_worker_made(process, instance->pipeline_id, epoch, &made)) return;
-    require(b, made >= number, "the standby lacks an input that the outside has seen", number);
+    if (process == NULL || !system_worker_results(process, instance->pipeline_id, epoch, &made)) return;
+    require(b, made >= number, "the standby lacks an input that was acknowledged or whose result was published", number);
 }
-static void require_known(const struct whole_broker *b, uint64_t number)
+static void require_known(const struct system_broker *b, uint64_t number)
 {
     const struct control *c = newest_state(b->cluster);
     const struct group *group = c == NULL ? NULL : control_group(c, "g");
-    if (group == NULL || (b->has_mark['1'] && b->treatment == WHOLE_KEEPS_MARKS)) return;         /* the fence: the last mark that a standby takes */
+    /* A fenced standby may be stale. Mark 1 is the last fence mark that a standby consumes. */
+    if (group == NULL || (b->has_mark['1'] && b->treatment == SYSTEM_KEEPS_MARKS)) return;
     const struct instance *instance = group->instances.items[0];
     bool is_promoted = instance->target.worker != NULL && (instance->target_follows || instance->ran_epoch == instance->target.epoch);
     if (is_promoted) require_known_by(b, instance, instance->target.worker, instance->target.epoch, number);
@@ -90,18 +93,18 @@ static uint64_t field_of(struct bytes payload, const char *name)
     json_free(object);
     return value;
 }
-static void pass_on(struct whole_broker *b, struct bytes payload)
+static void pass_on(struct system_broker *b, struct bytes payload)
 {
     uint64_t number = field_of(payload, "n");
-    require(b, number > b->counts.results, "a result is passed on twice", number);
-    require(b, number == b->counts.results + 1, "a result is missing, or comes too early", number);
-    require(b, field_of(payload, "total") == number * (number + 1) / 2, "an input is missing in the state, or counts twice", number);
-    require(b, field_of(payload, "times") == b->times + field_of(payload, "at"), "the state does not remember what was published", number);
+    require(b, number > b->counts.results, "a result was delivered twice", number);
+    require(b, number == b->counts.results + 1, "a result is missing or out of order", number);
+    require(b, field_of(payload, "total") == number * (number + 1) / 2, "the state omits an input or counts it twice", number);
+    require(b, field_of(payload, "times") == b->times + field_of(payload, "at"), "the state does not match the published results", number);
     b->times = field_of(payload, "times");
     b->counts.results++;
 }
 
-/* ---- to the pipeline ---- */
+/* ---- Sending packets ---- */
 static void send_bytes(const struct client *client, const void *data, size_t length)
 {
     wire_send(client->stream, data, length, false);
@@ -112,7 +115,7 @@ static void send_ack(const struct client *client, enum mqtt_type type, uint16_t 
     mqtt_ack_write(&packet, type, id);
     send_bytes(client, packet.data, packet.length);
 }
-static void send_input(const struct whole_broker *b, const struct input *input, bool is_again)
+static void send_input(const struct system_broker *b, const struct input *input, bool is_again)
 {
     OWNED(bytes_buffer) packet = { 0 };
     char payload[32];
@@ -121,13 +124,13 @@ static void send_input(const struct whole_broker *b, const struct input *input, 
                                                         .is_duplicate = is_again }, true);
     send_bytes(b->holder, packet.data, packet.length);
 }
-static uint32_t find_input(const struct whole_broker *b, uint16_t id)
+static uint32_t find_input(const struct system_broker *b, uint16_t id)
 {
     uint32_t at = 0;
     while (at < b->inputs_count && b->inputs[at].id != id) at++;
     return at;
 }
-static void send_inputs(struct whole_broker *b)
+static void send_inputs(struct system_broker *b)
 {
     while (b->holder != NULL && b->sent < b->counts.inputs && b->inputs_count < WINDOW) {
         if (b->reuses_ids) b->last_id = 0;
@@ -139,12 +142,12 @@ static void send_inputs(struct whole_broker *b)
 }
 static void on_devices(void *arg)
 {
-    struct whole_broker *b = arg;
+    struct system_broker *b = arg;
     if (b->has_load && b->is_subscribed) b->counts.inputs += rng_below(sim_rng(wire_sim()), 3);
     send_inputs(b);
 }
 
-/* ---- from clients ---- */
+/* ---- Receiving packets ---- */
 static void client_end(void *self)
 {
     struct client *client = self;
@@ -156,13 +159,14 @@ static void client_end(void *self)
 }
 static void on_connect(struct client *client, struct bytes body)
 {
-    struct whole_broker *b = client->broker;
-    bool is_clean = (body.data[7] & 2) != 0;             /* somebody asks whether the broker is there */
+    struct system_broker *b = client->broker;
+    bool is_clean = (body.data[7] & 2) != 0; /* Only reachability probes connect with Clean Start. */
     send_bytes(client, (uint8_t[]){ MQTT_CONNACK << 4, 6, !is_clean && b->has_session, 0, 3, 0x21, 0, WINDOW }, 8);
     if (is_clean) return;
     sim_trace(wire_sim(), "broker", "%s connects", client->stream->peer->actor->name);
     if (b->holder != NULL) {
-        send_bytes(b->holder, (uint8_t[]){ MQTT_DISCONNECT << 4, 1, 0x8e }, 3);      /* session taken over */
+        /* Reason code 0x8e is "Session taken over". */
+        send_bytes(b->holder, (uint8_t[]){ MQTT_DISCONNECT << 4, 1, 0x8e }, 3);
         client_end(b->holder);
     }
     b->holder = client;
@@ -170,39 +174,39 @@ static void on_connect(struct client *client, struct bytes body)
     b->counts.inputs_repeated += b->inputs_count;
     for (uint32_t i = 0; i < b->inputs_count; i++) send_input(b, &b->inputs[i], true);
 }
-static void on_puback(struct whole_broker *b, uint16_t id)
+static void on_puback(struct system_broker *b, uint16_t id)
 {
     uint32_t at = find_input(b, id);
-    require(b, at < b->inputs_count, "an input is acknowledged that is not under way", id);
+    require(b, at < b->inputs_count, "received PUBACK for an input that is not in flight", id);
     require_known(b, b->inputs[at].number);
     memmove(&b->inputs[at], &b->inputs[at + 1], (--b->inputs_count - at) * sizeof *b->inputs);
     b->counts.acknowledged++;
 }
-static struct result *find_result(struct whole_broker *b, uint16_t id)
+static struct result *find_result(struct system_broker *b, uint16_t id)
 {
     for (uint32_t i = 0; i < WINDOW; i++)
         if (b->results[i].id == id) return &b->results[i];
     return NULL;
 }
-static void on_publish(struct whole_broker *b, const struct mqtt_publish *publish)
+static void on_publish(struct system_broker *b, const struct mqtt_publish *publish)
 {
     uint64_t number = field_of(publish->payload, "n");
     struct result *result = find_result(b, publish->id);
-    require(b, publish->qos == 2, "a result has lost its QoS", number);
+    require(b, publish->qos == 2, "a result was not published with QoS 2", number);
     require_known(b, number);
     if (result != NULL) {
         bool is_same = result->payload.length == publish->payload.length && memcmp(result->payload.data, publish->payload.data, result->payload.length) == 0;
-        require(b, is_same, "a result comes again with other bytes", number);
+        require(b, is_same, "a result was retransmitted with a different payload", number);
         b->counts.results_repeated++;
     } else {
         result = find_result(b, 0);
-        require(b, result != NULL, "more results are under way than the broker takes", number);
+        require(b, result != NULL, "in-flight results exceed the broker's Receive Maximum", number);
         result->id = publish->id;
         bytes_buffer_append(&result->payload, publish->payload.data, publish->payload.length);
     }
     send_ack(b->holder, MQTT_PUBREC, publish->id);
 }
-static void on_pubrel(struct whole_broker *b, uint16_t id)
+static void on_pubrel(struct system_broker *b, uint16_t id)
 {
     struct result *result = find_result(b, id);
     send_ack(b->holder, MQTT_PUBCOMP, id);
@@ -212,35 +216,35 @@ static void on_pubrel(struct whole_broker *b, uint16_t id)
     result->id = 0;
     result->payload.length = 0;
 }
-/* SUBSCRIBE and UNSUBSCRIBE of the marks of a fence. */
-static uint8_t on_mark(struct whole_broker *b, bool is_added, uint8_t letter)
+/* Handles a SUBSCRIBE or UNSUBSCRIBE for one fence mark. Returns the MQTT reason code. */
+static uint8_t on_mark(struct system_broker *b, bool is_added, uint8_t letter)
 {
     bool was_there = b->has_mark[letter];
-    if (b->treatment == WHOLE_REFUSES_MARKS) return 0x87;
+    if (b->treatment == SYSTEM_REFUSES_MARKS) return 0x87;
     b->has_mark[letter] = is_added;
-    if (is_added || b->treatment == WHOLE_FINDS_ANY_MARK) return 0;
-    return was_there && b->treatment != WHOLE_FINDS_NO_MARK ? 0 : 0x11;
+    if (is_added || b->treatment == SYSTEM_FINDS_ANY_MARK) return 0;
+    return was_there && b->treatment != SYSTEM_FINDS_NO_MARK ? 0 : 0x11;
 }
 static void on_marks(struct client *client, bool is_added, struct bytes body)
 {
-    struct whole_broker *b = client->broker;
+    struct system_broker *b = client->broker;
     uint8_t answer[32] = { is_added ? MQTT_SUBACK << 4 : MQTT_UNSUBACK << 4, 3, body.data[0], body.data[1], 0 };
     uint32_t count = 0;
     for (size_t at = 3; at < body.length; at += 2u + body.data[at + 1] + is_added)
         answer[5 + count++] = on_mark(b, is_added, body.data[at + 1 + body.data[at + 1]]);
     bool is_look = !is_added && count == 1, is_fence = is_added && count > 1, is_lost = is_look && b->answers_to_lose > 0;
-    if (is_look || is_fence) sim_trace(wire_sim(), "broker", "%s %s", client->stream->peer->actor->name, is_look ? "looks for a fence" : "sets its fence");
-    require(b, !(is_look || is_fence) || b->treatment == WHOLE_KEEPS_MARKS, "a fence is relied on that the broker has not shown to keep", count);
+    if (is_look || is_fence) sim_trace(wire_sim(), "broker", "%s %s", client->stream->peer->actor->name, is_look ? "checks for a fence" : "sets its fence");
+    require(b, !(is_look || is_fence) || b->treatment == SYSTEM_KEEPS_MARKS, "a worker used a fence although the broker does not support fence marks", count);
     b->counts.fences += is_fence;
     b->counts.stale += is_look && !is_lost && answer[5] == 0;
     b->answers_to_lose -= is_lost;
-    client->is_cut = is_lost || b->treatment == WHOLE_HANGS_UP_ON_MARKS;
+    client->is_cut = is_lost || b->treatment == SYSTEM_DISCONNECTS_ON_MARKS;
     answer[1] = (uint8_t)(3 + count);
     if (!client->is_cut) send_bytes(client, answer, 5 + count);
 }
 static void on_packet(struct client *client, const struct mqtt_frame *frame, struct bytes body)
 {
-    struct whole_broker *b = client->broker;
+    struct system_broker *b = client->broker;
     struct mqtt_publish publish;
     enum mqtt_type type = mqtt_frame_type(frame);
     uint16_t id = (uint16_t)(body.length < 2 ? 0 : body.data[0] << 8 | body.data[1]);
@@ -252,7 +256,7 @@ static void on_packet(struct client *client, const struct mqtt_frame *frame, str
     else if (type == MQTT_UNSUBSCRIBE || (type == MQTT_SUBSCRIBE && body.data[5] == '$')) on_marks(client, type == MQTT_SUBSCRIBE, body);
     else if (type == MQTT_SUBSCRIBE) send_bytes(client, (uint8_t[]){ MQTT_SUBACK << 4, 4, body.data[0], body.data[1], 0, 1 }, 6);
     else if (type == MQTT_PINGREQ) send_bytes(client, (uint8_t[]){ MQTT_PINGRESP << 4, 0 }, 2);
-    else require(b, type == MQTT_DISCONNECT, "a packet comes that the broker does not expect", type);
+    else require(b, type == MQTT_DISCONNECT, "the broker received an unexpected packet type", type);
 }
 static void on_data(void *self, struct bytes data)
 {
@@ -281,18 +285,18 @@ static void on_accept(void *self, struct wire_stream *stream)
     wire_attach(stream, &events, client);
 }
 
-/* ---- life ---- */
-struct whole_broker *whole_broker_new(struct cluster *cluster)
+/* ---- Lifecycle ---- */
+struct system_broker *system_broker_new(struct cluster *cluster)
 {
-    struct whole_broker *b = mem_zalloc(sizeof *b);
-    *b = (struct whole_broker){ .cluster = cluster, .has_load = true };
+    struct system_broker *b = mem_zalloc(sizeof *b);
+    *b = (struct system_broker){ .cluster = cluster, .has_load = true };
     list_init(&b->clients);
     INVARIANT(net_loop_open(&b->loop, NULL) == 0);
     wire_listen(&b->port, wire_loop_of(net_loop_uv(b->loop)), 1883, on_accept, b);
     b->devices = net_timer_start(b->loop, 3, 3, on_devices, b);
     return b;
 }
-void whole_broker_free(struct whole_broker *b)
+void system_broker_free(struct system_broker *b)
 {
     LIST_EACH(node, &b->clients) client_end(container_of(node, struct client, node));
     for (uint32_t i = 0; i < WINDOW; i++) bytes_buffer_free(&b->results[i].payload);
@@ -301,35 +305,35 @@ void whole_broker_free(struct whole_broker *b)
     net_loop_close(b->loop);
     free(b);
 }
-void whole_broker_reuse_ids(struct whole_broker *b)
+void system_broker_reuse_ids(struct system_broker *b)
 {
     b->reuses_ids = true;
 }
-void whole_broker_set_marks(struct whole_broker *b, enum whole_marks marks)
+void system_broker_set_marks(struct system_broker *b, enum system_marks marks)
 {
     b->treatment = marks;
 }
-bool whole_broker_keeps_marks(const struct whole_broker *b)
+bool system_broker_keeps_marks(const struct system_broker *b)
 {
-    return b->treatment == WHOLE_KEEPS_MARKS;
+    return b->treatment == SYSTEM_KEEPS_MARKS;
 }
-void whole_broker_lose_answers(struct whole_broker *b, uint32_t count)
+void system_broker_drop_responses(struct system_broker *b, uint32_t count)
 {
     b->answers_to_lose = count;
 }
-void whole_broker_set_load(struct whole_broker *b, bool is_on)
+void system_broker_set_load(struct system_broker *b, bool is_on)
 {
     b->has_load = is_on;
 }
-void whole_broker_add_input(struct whole_broker *b)
+void system_broker_add_input(struct system_broker *b)
 {
     b->counts.inputs++;
 }
-void whole_broker_hang_up(struct whole_broker *b)
+void system_broker_disconnect(struct system_broker *b)
 {
     if (b->holder != NULL) client_end(b->holder);
 }
-struct whole_counts whole_broker_counts(const struct whole_broker *b)
+struct system_counts system_broker_counts(const struct system_broker *b)
 {
     return b->counts;
 }

@@ -1,4 +1,4 @@
-/* Exactly once with the real code of both sides (whole.h), while one fault follows the other. */
+/* Tests exactly-once delivery under sequential faults, with real coordinators and workers (see system.h). */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -9,19 +9,19 @@
 #include "worker/mqtt/once.h"
 
 #define FAULTS 8
-#define PROGRAM "connector mq = mqtt(host: \\\"" WHOLE_BROKER "\\\", port: 1883)\\n"                                                       \
+#define PROGRAM "connector mq = mqtt(host: \\\"" SYSTEM_BROKER "\\\", port: 1883)\\n"                                                       \
                 "stream Out = Input.from(mq, topic: \\\"in\\\").emit(n, at: to_int(event_time()))"                                          \
                 ".emit(n, at, total: (prev(total) ?? 0) + n, times: (prev(times) ?? 0) + at).to(mq, topic: \\\"out\\\", qos: 2)\\n"
-#define AWAY "connector away = mqtt(host: \\\"" WHOLE_BROKER "\\\", port: 1)\\nstream Never = Out.where(n < 0).to(away, topic: \\\"never\\\")\\n"
+#define AWAY "connector away = mqtt(host: \\\"" SYSTEM_BROKER "\\\", port: 1)\\nstream Never = Out.where(n < 0).to(away, topic: \\\"never\\\")\\n"
 
 static const struct instance *pipeline_of(const struct cluster *cluster)
 {
     const struct group *group = control_group(cluster_state(cluster), "g");
     return group == NULL ? NULL : group->instances.items[0];
 }
-static struct whole_broker *broker_of(const struct cluster *cluster)
+static struct system_broker *broker_of(const struct cluster *cluster)
 {
-    return sim_model(cluster->sim, WHOLE_BROKER);
+    return sim_model(cluster->sim, SYSTEM_BROKER);
 }
 static bool is_safe(void *arg)
 {
@@ -34,10 +34,11 @@ static bool is_safe(void *arg)
 }
 static bool has_caught_up(void *arg)
 {
-    struct whole_counts counts = whole_broker_counts(broker_of(arg));
+    struct system_counts counts = system_broker_counts(broker_of(arg));
     return counts.inputs - counts.results < 30;
 }
-/* What was under way of the last fault has arrived by then. */
+/* Waits until the cluster passes three consecutive health checks, so that delayed effects of the last fault are over.
+ * Returns false on timeout. */
 static bool settles(struct cluster *cluster)
 {
     for (uint32_t calm = 0; calm < 3; sim_run_ms(cluster->sim, 100)) {
@@ -65,7 +66,8 @@ static void cut_from_coordinators(struct cluster *cluster, const char *worker)
 {
     for (char name[] = "c1"; name[1] <= '3'; name[1]++) sim_cut(cluster->sim, worker, name);
 }
-/* An update that waits for its broker, and is overtaken by one that does not. */
+/* Kills `victim` while an update waits for an unreachable broker, and then supersedes the update with a working
+ * version. */
 static void kill_while_an_update_waits(struct cluster *cluster, const char *victim)
 {
     update(cluster, AWAY);
@@ -76,37 +78,40 @@ static void kill_while_an_update_waits(struct cluster *cluster, const char *vict
 }
 static void lose_broker_and_stop(struct cluster *cluster, const char *owner)
 {
-    whole_broker_hang_up(broker_of(cluster));
+    system_broker_disconnect(broker_of(cluster));
     sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), 150));
     sim_hang(cluster->sim, owner);
 }
-/* A coordinator has said that it may connect again, and it gets through when the pipeline has long been another one's. */
+/* Delays a reconnection that a coordinator has approved, so that it reaches the broker after the standby has taken
+ * over. */
 static void connect_too_late(struct cluster *cluster, const char *owner)
 {
     struct sim *sim = cluster->sim;
-    sim_cut_one_way(sim, owner, WHOLE_BROKER);
+    sim_cut_one_way(sim, owner, SYSTEM_BROKER);
     sim_run_ms(sim, 20);
-    whole_broker_hang_up(broker_of(cluster));
+    system_broker_disconnect(broker_of(cluster));
     sim_run_ms(sim, 150);
     cut_from_coordinators(cluster, owner);
     sim_run_ms(sim, 400 + rng_below(sim_rng(sim), 1000));
     sim_heal_all(sim);
     cut_from_coordinators(cluster, owner);
 }
-/* Behind a fence results go on, and else they wait. */
+/* Kills all coordinators and then the standby. The primary must continue if the broker supports fences, and wait
+ * otherwise. */
 static void lose_coordinators_and_standby(struct cluster *cluster, const char *heir)
 {
     for (char name[] = "c1"; name[1] <= '3'; name[1]++) sim_kill(cluster->sim, name);
     sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), 1500));
     sim_kill(cluster->sim, heir);
     sim_run_ms(cluster->sim, 100);
-    uint64_t before = whole_broker_counts(broker_of(cluster)).results;
+    uint64_t before = system_broker_counts(broker_of(cluster)).results;
     sim_run_ms(cluster->sim, 200);
-    bool goes_on = whole_broker_counts(broker_of(cluster)).results > before;
-    if (goes_on != whole_broker_keeps_marks(broker_of(cluster)))
-        sim_violation(cluster->sim, goes_on ? "it goes on without a fence" : "it waits in spite of a fence");
+    bool goes_on = system_broker_counts(broker_of(cluster)).results > before;
+    if (goes_on != system_broker_keeps_marks(broker_of(cluster)))
+        sim_violation(cluster->sim, goes_on ? "the primary continued without a fence" : "the primary is waiting although the broker supports fences");
 }
-/* The owner goes on alone, and the coordinators give the pipeline to its standby: about then, or long after. */
+/* Makes the primary fence its standby while it cannot reach the coordinators. The coordinators promote the standby at
+ * about the same time or later. */
 static void fence_unheard(struct cluster *cluster, const char *owner, const char *heir)
 {
     cut_from_coordinators(cluster, owner);
@@ -125,16 +130,16 @@ static void fault(struct cluster *cluster)
     while (strcmp(third, owner) == 0 || strcmp(third, heir) == 0) third[1]++;
     const char *victim = rng_below(sim_rng(sim), 3) == 0 ? heir : owner;
     unsigned what = (unsigned)rng_below(sim_rng(sim), 20);
-    whole_broker_lose_answers(broker_of(cluster), rng_below(sim_rng(sim), 4) == 0 ? 2 : 0);
-    sim_trace(sim, "test", "fault %u, victim %s; %s runs it, %s follows", what, victim, owner, heir);
+    system_broker_drop_responses(broker_of(cluster), rng_below(sim_rng(sim), 4) == 0 ? 2 : 0);
+    sim_trace(sim, "test", "fault %u, victim %s, primary %s, standby %s", what, victim, owner, heir);
     switch (what) {
     case 0: case 1: sim_kill(sim, victim); return;
     case 2: case 3: sim_hang(sim, victim); return;
     case 4: sim_isolate(sim, victim); return;
     case 5: sim_cut(sim, owner, heir); return;
-    case 6: sim_cut(sim, owner, WHOLE_BROKER); return;
+    case 6: sim_cut(sim, owner, SYSTEM_BROKER); return;
     case 7: cut_from_coordinators(cluster, victim); return;
-    case 8: whole_broker_hang_up(broker_of(cluster)); return;
+    case 8: system_broker_disconnect(broker_of(cluster)); return;
     case 9: sim_kill(sim, coordinator); sim_kill(sim, victim); return;
     case 10: migrate(cluster, victim == heir ? third : heir); return;
     case 11: migrate(cluster, victim == heir ? third : heir); sim_run_ms(sim, rng_below(sim_rng(sim), 40)); sim_kill(sim, owner); return;
@@ -151,10 +156,11 @@ static void fault(struct cluster *cluster)
 
 static bool is_done(void *arg)
 {
-    struct whole_counts counts = whole_broker_counts(broker_of(arg));
+    struct system_counts counts = system_broker_counts(broker_of(arg));
     return counts.results == counts.inputs && counts.acknowledged == counts.inputs;
 }
-/* False: it did not come to an end. */
+/* Injects a series of faults. Returns false if the cluster did not recover, did not process all inputs, or lost
+ * state. */
 static bool campaign(struct cluster *cluster)
 {
     for (uint32_t i = 0; i < FAULTS; i++) {
@@ -163,26 +169,26 @@ static bool campaign(struct cluster *cluster)
         sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), rng_below(sim_rng(cluster->sim), 3) == 0 ? 4000 : 400));
         cluster_repair(cluster);
     }
-    whole_broker_set_load(broker_of(cluster), false);
+    system_broker_set_load(broker_of(cluster), false);
     return settles(cluster) && sim_run_until(cluster->sim, is_done, cluster, 90000) && pipeline_of(cluster)->states_lost == 0;
 }
 
-/* SIM_SEED=324 SIM_SEEDS=1 repeats one, SIM_SEEDS=10000 searches. With even seeds the broker uses a packet id again as soon as it may.
- * With each fourth it keeps no fence, in one way after the other. */
-TEST(whatever_fails_each_result_comes_once_and_is_right)
+/* Set SIM_SEED=324 SIM_SEEDS=1 to repeat one seed, or SIM_SEEDS=10000 for a longer search. With even seeds, the broker
+ * reuses packet ids as early as possible. Every fourth seed uses one of the broker modes that do not support fences. */
+TEST(results_are_correct_and_delivered_exactly_once_under_faults)
 {
     uint64_t first = test_setting("SIM_SEED", 1), count = test_setting("SIM_SEEDS", TEST_MANY(30, 6));
-    struct whole_counts sum = { 0 };
+    struct system_counts sum = { 0 };
     for (uint64_t seed = first; seed < first + count; seed++) {
-        struct cluster_options options = { .coordinators = 3, .workers = WHOLE_WORKERS + 1, .seed = seed, .model = &whole_model };
+        struct cluster_options options = { .coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = seed, .model = &system_model };
         struct cluster *cluster = cluster_new(&options);
-        if (seed % 2 == 0) whole_broker_reuse_ids(broker_of(cluster));
-        if (seed % 4 == 3) whole_broker_set_marks(broker_of(cluster), (enum whole_marks)(1 + seed / 4 % (WHOLE_MARKS - 1)));
+        if (seed % 2 == 0) system_broker_reuse_ids(broker_of(cluster));
+        if (seed % 4 == 3) system_broker_set_marks(broker_of(cluster), (enum system_marks)(1 + seed / 4 % (SYSTEM_MARKS - 1)));
         INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
         sim_run_ms(cluster->sim, 2000);
         update(cluster, "");
-        if (!campaign(cluster)) test_fail(__FILE__, __LINE__, "%.*s\nseed %u: it stands still", TEXT_ARGS(sim_trace_text(cluster->sim)), (unsigned)seed);
-        struct whole_counts counts = whole_broker_counts(broker_of(cluster));
+        if (!campaign(cluster)) test_fail(__FILE__, __LINE__, "%.*s\nseed %u: the pipeline stalled or lost state", TEXT_ARGS(sim_trace_text(cluster->sim)), (unsigned)seed);
+        struct system_counts counts = system_broker_counts(broker_of(cluster));
         sum.results += counts.results;
         sum.inputs_repeated += counts.inputs_repeated;
         sum.results_repeated += counts.results_repeated;
@@ -194,57 +200,61 @@ TEST(whatever_fails_each_result_comes_once_and_is_right)
            sum.inputs_repeated, sum.results_repeated);
     printf("%" PRIu64 " fences, %" PRIu64 " stale standbys\n", sum.fences, sum.stale);
     CHECK(count == 1 || (sum.inputs_repeated > 0 && sum.results_repeated > 0));
-    CHECK(count < 30 || sum.stale > 0);                  /* one seed in three has one */
+    CHECK(count < 30 || sum.stale > 0); /* About one seed in three produces a stale standby. */
 }
 
 static uint64_t releases_after_death(struct cluster *cluster)
 {
-    uint64_t before = whole_broker_counts(broker_of(cluster)).releases_in_vain;
+    uint64_t before = system_broker_counts(broker_of(cluster)).releases_in_vain;
     char owner[4];
     (void)snprintf(owner, sizeof owner, "%s", pipeline_of(cluster)->current.worker->id);
     sim_kill(cluster->sim, owner);
     sim_run_ms(cluster->sim, 1000);
     cluster_repair(cluster);
     INVARIANT(settles(cluster));
-    return whole_broker_counts(broker_of(cluster)).releases_in_vain - before;
+    return system_broker_counts(broker_of(cluster)).releases_in_vain - before;
 }
-/* Else a thousand pipelines of a dead worker would keep their broker busy with 64,000 packets. */
-TEST(a_standby_releases_only_what_its_predecessor_may_have_left)
+/* Releasing every possible packet id would send the broker 64,000 packets when a worker with 1,000 pipelines fails. */
+TEST(standby_releases_only_packet_ids_that_may_be_pending)
 {
-    struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = WHOLE_WORKERS + 1, .seed = 1, .model = &whole_model });
+    struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = 1, .model = &system_model });
     INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
     sim_run_ms(cluster->sim, 2000);
     update(cluster, "");
     CHECK(settles(cluster));
-    whole_broker_set_load(broker_of(cluster), false);
+    system_broker_set_load(broker_of(cluster), false);
     CHECK(sim_run_until(cluster->sim, is_done, cluster, 90000) && settles(cluster));
-    whole_broker_add_input(broker_of(cluster));
+    system_broker_add_input(broker_of(cluster));
     CHECK(sim_run_until(cluster->sim, is_done, cluster, 90000) && settles(cluster));
-    CHECK_INT(releases_after_death(cluster), 1);         /* the last result: nothing was told after it */
-    CHECK_INT(releases_after_death(cluster), 0);         /* a new standby is told without a result */
-    whole_broker_hang_up(broker_of(cluster));            /* it may have gone back in time */
+    /* The last result is released again, because the primary replicated nothing after it. */
+    CHECK_INT(releases_after_death(cluster), 1);
+    /* The new standby is notified of completed releases even without a new result. */
+    CHECK_INT(releases_after_death(cluster), 0);
+    /* After a reconnect, the broker may have restored an older session, so any packet id may be pending. */
+    system_broker_disconnect(broker_of(cluster));
     sim_run_ms(cluster->sim, 1000);
     CHECK(settles(cluster));
     CHECK_INT(releases_after_death(cluster), 2 * ONCE_SLOTS);
-    whole_broker_add_input(broker_of(cluster));
+    system_broker_add_input(broker_of(cluster));
     CHECK(sim_run_until(cluster->sim, is_done, cluster, 90000));
     cluster_free(cluster);
 }
 
-/* Its last releases are written and never arrive, while answers to later results still do. */
-TEST(a_release_that_the_broker_has_not_answered_is_repeated_by_the_standby)
+/* A one-way partition blocks the primary's last PUBREL packets, while the broker's responses to later results still
+ * arrive. */
+TEST(standby_repeats_unacknowledged_releases)
 {
-    struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = WHOLE_WORKERS + 1, .seed = 1, .model = &whole_model });
+    struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = 1, .model = &system_model });
     INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
     sim_run_ms(cluster->sim, 2000);
     update(cluster, "");
     CHECK(settles(cluster));
     for (uint32_t i = 0; i < TEST_MANY(40, 10); i++) {
-        sim_cut_one_way(cluster->sim, pipeline_of(cluster)->current.worker->id, WHOLE_BROKER);
+        sim_cut_one_way(cluster->sim, pipeline_of(cluster)->current.worker->id, SYSTEM_BROKER);
         sim_run_ms(cluster->sim, 20);
         (void)releases_after_death(cluster);
     }
-    whole_broker_set_load(broker_of(cluster), false);
+    system_broker_set_load(broker_of(cluster), false);
     CHECK(sim_run_until(cluster->sim, is_done, cluster, 90000));
     cluster_free(cluster);
 }

@@ -1,4 +1,5 @@
-/* A worker as worker/node.c puts it together, on virtual time. Its data thread is the same loop; what threads send each other takes up to a millisecond. */
+/* Assembles a real worker inside the simulation, in the same way as worker/node.c. The data thread shares the control
+ * loop, and messages between the two take up to 1 ms. */
 #include <stdio.h>
 
 #include "common/base/clock.h"
@@ -8,7 +9,7 @@
 #include "worker/host/host_internal.h"
 #include "worker/node_internal.h"
 
-/* ---- what the program is linked with instead of threads and the clock ---- */
+/* ---- Link-time replacements for threads and the clock ---- */
 int __wrap_data_thread_start(struct data_thread **out);
 void __wrap_data_thread_join(struct data_thread *thread);
 int __wrap_mailbox_open(struct mailbox **out, uv_loop_t *loop, void (*on_item)(void *self, struct mailbox_item *item), void *self);
@@ -16,7 +17,7 @@ void __wrap_mailbox_post(struct mailbox *mailbox, struct mailbox_item *item);
 void __wrap_mailbox_close(struct mailbox *mailbox, void (*done)(void *arg), void *arg);
 uint64_t __wrap_clock_event_ms(void);
 
-static struct virtual_loop *opening;     /* of the worker that is being made */
+static struct virtual_loop *opening; /* Loop of the worker that is being created. */
 
 uint64_t __wrap_clock_event_ms(void)
 {
@@ -70,7 +71,7 @@ int __wrap_data_thread_start(struct data_thread **out)
     thread->loop.data = opening;
     return __wrap_mailbox_open(&thread->mailbox, &thread->loop, thread_task_run, thread);
 }
-/* Handles that are closing still point to its loop. */
+/* Runs pending calls before freeing the thread, because closing handles still point to its loop. */
 void __wrap_data_thread_join(struct data_thread *thread)
 {
     __wrap_mailbox_close(thread->mailbox, NULL, NULL);
@@ -78,7 +79,7 @@ void __wrap_data_thread_join(struct data_thread *thread)
     free(thread);
 }
 
-/* ---- life ---- */
+/* ---- Lifecycle ---- */
 static void open_agent(struct node *node)
 {
     uint32_t coordinators = sim_options_of(wire_sim())->coordinators;
@@ -116,7 +117,7 @@ static struct node *worker_new(const char *name)
     open_agent(node);
     return node;
 }
-/* Nothing leaves it any more. What waits for an answer ends by its time limit, at once. */
+/* Frees a killed worker. Its pending requests can get no response, so their timeouts are fired immediately. */
 static void worker_free(struct node *node)
 {
     struct virtual_loop *loop = wire_loop_of(net_loop_uv(node->loop));
@@ -130,8 +131,8 @@ static void worker_free(struct node *node)
 static void *broker;
 static void *create(struct sim *sim UNUSED, const char *name, void *cluster)
 {
-    if (strcmp(name, WHOLE_BROKER) != 0) return worker_new(name);
-    return broker = whole_broker_new(cluster);
+    if (strcmp(name, SYSTEM_BROKER) != 0) return worker_new(name);
+    return broker = system_broker_new(cluster);
 }
 static void destroy(void *model)
 {
@@ -139,12 +140,12 @@ static void destroy(void *model)
         worker_free(model);
         return;
     }
-    whole_broker_free(model);
+    system_broker_free(model);
     broker = NULL;
 }
-const struct sim_model whole_model = { .create = create, .destroy = destroy };
+const struct sim_model system_model = { .create = create, .destroy = destroy };
 
-bool whole_worker_made(const void *worker, const char *pipeline_id, uint64_t epoch, uint64_t *made)
+bool system_worker_results(const void *worker, const char *pipeline_id, uint64_t epoch, uint64_t *made)
 {
     const struct entry *entry = host_entry(((const struct node *)worker)->host, pipeline_id);
     const struct instance *instance = entry == NULL ? NULL : entry->instance != NULL && entry->instance->epoch == epoch ? entry->instance : entry->next;

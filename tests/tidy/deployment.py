@@ -1,12 +1,13 @@
-"""Checks of what containers are made from, where nothing would tell until somebody builds or starts them: the Dockerfile and the compose files."""
+"""Static checks of the Dockerfile and the Compose files, for errors that would otherwise appear only at run time."""
 import pathlib
 import re
 import subprocess
 
 DOCKERFILE = "docker/Dockerfile"
-NOT_IN_IMAGES = {"git", "ca-certificates", "libwebsockets-evlib-uv"}         # the first two get the sources, the last is for running
-# What one of the builders, or one of Compose v2 and docker-compose 1.29, refuses or reads in another way.
-NOT_FOR_EVERY_BUILDER = [(r"^#\s*syntax\s*=", "a frontend that is pulled"), (r"^RUN --\w+", "a flag of RUN"), (r"^(RUN|COPY)\b.*<<", "a here-document")]
+# Packages of `.ci/install build` that the build stage of the image does not need.
+NOT_IN_IMAGES = {"git", "ca-certificates", "libwebsockets-evlib-uv"}
+# Syntax that is not portable between Docker builders, or between Compose v2 and docker-compose 1.29.
+NOT_FOR_EVERY_BUILDER = [(r"^#\s*syntax\s*=", "an external frontend"), (r"^RUN --\w+", "a flag of RUN"), (r"^(RUN|COPY)\b.*<<", "a here-document")]
 NOT_FOR_EVERY_COMPOSE = [(r"^version:", "obsolete in Compose v2"), (r"^name:", "unknown to 1.29: set COMPOSE_PROJECT_NAME"), (r"^include:", "unknown to 1.29"),
                          (r"\$\{[^}]*\$\{", "1.29 takes a nested default literally"), (r"\bstart_interval:", "unknown to 1.29"),
                          (r"\brestart: true", "unknown to 1.29 in depends_on")]
@@ -22,7 +23,7 @@ def check_dockerfile(root, find):
     for number, line in enumerate(lines, 1):
         for pattern, why in NOT_FOR_EVERY_BUILDER:
             if re.search(pattern, line):
-                find(DOCKERFILE, number, f"not for every builder: {why}")
+                find(DOCKERFILE, number, f"not supported by every builder: {why}")
         match = re.match(r"COPY (?!--from)(.+) \S+$", line)
         for source in match[1].split() if match else []:
             if not (root / source).exists():
@@ -30,15 +31,15 @@ def check_dockerfile(root, find):
     needed = {name.split("/")[0] for name in tracked(root) if "/" in name and name.endswith((".c", ".h", ".def"))}
     named = set(re.findall(r"\$\{CMAKE_SOURCE_DIR\}/(\w+)/", (root / "CMakeLists.txt").read_text()))
     for folder in sorted((needed | named) - {"tests"} - {line[1:] for line in ignore if line.startswith("!")}):
-        find(".dockerignore", 1, f"the folder {folder} has sources, and images are built without it")
+        find(".dockerignore", 1, f"the folder {folder} has sources but is excluded from the build context")
 
 
 def check_packages(root, find):
-    """Who builds the image for a test takes what is compiled already (docker/build.sh): what compiles it for users has to have the same packages."""
+    """Compares the build dependencies. Test images reuse host binaries, so no test would notice a missing package."""
     wanted = set(re.search(r'^build="(.+)"$', (root / ".ci/install").read_text(), re.M)[1].split()) - NOT_IN_IMAGES
     installed = re.search(r"AS build\nRUN apt-get.*\n\s+(.+) \\\n", (root / DOCKERFILE).read_text())[1].split()
     for name in sorted(wanted ^ set(installed)):
-        find(DOCKERFILE, 1, f"the package {name} is in one of it and .ci/install build only")
+        find(DOCKERFILE, 1, f"the package {name} must be listed both here and in .ci/install")
 
 
 def check_compose(root, find):

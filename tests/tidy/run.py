@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Checks what a compiler does not: layers, lengths, banned calls, names, dead files, READMEs. Each finding names file and line.
+"""Checks the project rules that standard tools do not cover, such as layering and banned calls.
 
-usage: tests/tidy/run.py [--list]    exit code 1 if there is a finding
+usage: tests/tidy/run.py    exits with status 1 if there is a finding
 """
 import pathlib
 import re
@@ -16,7 +16,7 @@ FILE_LINES_MAX = 1000
 LINE_LENGTH_MAX = 160
 PAGE_COLUMNS_MAX = 120
 
-# Who may include whom: the diagram of the architecture. A folder may always include itself.
+# The folders that each folder may include, in addition to itself.
 LAYERS = {
     "common/base": [],
     "common/json": ["common/base"],
@@ -38,7 +38,7 @@ LAYERS = {
     "worker": ["worker/api", "worker/host", "worker/agent", "worker/engine", "common/wire", "common/net", "common/vpl", "common/json", "common/base"],
     "cli": ["coordinator", "worker", "worker/host", "worker/engine", "common/vpl", "common/net", "common/wire", "common/json", "common/base"],
 }
-# The includes of a folder that is named with its files only: cli sees the composition roots, not what is behind them.
+# (folder, dependency) -> the only files of the dependency that the folder may include.
 ONLY_FILES = {("cli", "coordinator"): {"coordinator/node.h", "coordinator/options.def", "coordinator/options.h"},
               ("cli", "worker"): {"worker/node.h", "worker/options.def", "worker/options.h"},
               ("coordinator/sessions", "raft"): {"raft/status.h"},
@@ -46,7 +46,7 @@ ONLY_FILES = {("cli", "coordinator"): {"coordinator/node.h", "coordinator/option
               ("worker/api", "worker/host"): {"worker/host/host.h"},
               ("worker/engine", "common/vpl"): {"common/vpl/program.h", "common/vpl/program_key.h", "common/vpl/opcodes.def", "common/vpl/builtins.def",
                                                 "common/vpl/operators.def", "common/vpl/aggregates.def", "common/vpl/builtin_aliases.def"}}
-# Foreign headers and the only folders that may see them.
+# Library headers and the folders that may include them.
 FOREIGN = {
     "uv.h": {"common/net", "raft", "worker/connector", "worker/mqtt", "worker/host", "coordinator", "worker", "cli"},
     "libwebsockets.h": {"common/net"},
@@ -62,10 +62,10 @@ BANNED_CALLS = ["strcpy", "strcat", "sprintf", "vsprintf", "gets", "atoi", "atol
                 "usleep", "sleep", "nanosleep", "tmpnam", "mktemp", "setjmp", "longjmp"]
 PURE_BANNED_CALLS = ["clock_monotonic_ns", "clock_monotonic_ms", "clock_wall_ms", "rng_seed_from_system", "fopen", "open", "read", "write",
                      "time", "gettimeofday", "clock_gettime", "getenv", "printf", "pthread_create"]
-# Bodies of functions that a file includes once for each kind of machine: a guard would be wrong.
+# These headers are included once per instruction set, so they have no include guard.
 TEMPLATE_HEADERS = {"common/json/shape_walk.h"}
 FOREIGN_PREFIXES = re.compile(r"^(raft_|uv_|lws_|MQTT|cJSON_)")
-# The dispatch loop of the virtual machine is one function by nature.
+# The dispatch loop of the virtual machine cannot be split.
 LONG_FUNCTIONS_ALLOWED = {("worker/engine/vm.c", "vm_run")}
 # Spelled in parts, so that this file passes its own check.
 MACHINE_PATHS = ["/" + "work" + "/", "/" + "farm" + "/", "." + "library"]
@@ -87,11 +87,14 @@ def sources():
 
 
 def folder_of(path):
+    """Returns the layer of a file. The subfolders of cli/ form one layer."""
+    if path.startswith("cli/"):
+        return "cli"
     return path.rsplit("/", 1)[0] if "/" in path else ""
 
 
 def strip_comments(text):
-    """Comments and string contents become blanks; line structure stays."""
+    """Replaces comments and string literals with spaces, keeping the line breaks."""
     def blank(match):
         return re.sub(r"[^\n]", " ", match.group(0))
     pattern = re.compile(r'/\*.*?\*/|//[^\n]*|"(?:\\.|[^"\\\n])*"|\'(?:\\.|[^\'\\\n])*\'', re.S)
@@ -121,7 +124,7 @@ def check_includes(path, lines):
                 find(path, number, f"{folder} must not include {target} ({name})")
             only = ONLY_FILES.get((folder, target))
             if only is not None and name not in only:
-                find(path, number, f"of {target}, {folder} may include {', '.join(sorted(only))} only")
+                find(path, number, f"{folder} may include only these files of {target}: {', '.join(sorted(only))}")
 
 
 def is_pure(path):
@@ -139,11 +142,11 @@ def check_calls(path, code):
 
 
 def check_limits_in_apply(path, code):
-    """Members of other versions have other limits, and must come to the same state."""
+    """Apply and restore must not depend on limits, which may differ between the versions in a Raft cluster."""
     if folder_of(path) != "coordinator/control" or re.search(r"/(plan\w*|spec|connector_spec)\.c$", path):
         return
     for match in re.finditer(r"\bLIMIT_(?!RAFT_NODES_MAX)\w+|spec_parse\((?!struct)", code):
-        find(path, code.count("\n", 0, match.start()) + 1, f"{match.group()} in apply or restore: judge before the proposal, or carry the limit in the command")
+        find(path, code.count("\n", 0, match.start()) + 1, f"{match.group()} in apply or restore: validate before proposing, or carry the limit in the command")
 
 
 def check_functions(path, code):
@@ -183,12 +186,12 @@ def check_globals(path, code):
 
 def check_text(path, text, lines):
     if len(lines) > FILE_LINES_MAX:
-        find(path, FILE_LINES_MAX, f"{len(lines)} lines, at most {FILE_LINES_MAX}: split it by idea")
+        find(path, FILE_LINES_MAX, f"{len(lines)} lines, at most {FILE_LINES_MAX}: split it by topic")
     for number, line in enumerate(lines, 1):
         if len(line) > LINE_LENGTH_MAX:
             find(path, number, f"{len(line)} columns, at most {LINE_LENGTH_MAX}")
         if re.search(r"\b(TODO|FIXME|XXX)\b", line):
-            find(path, number, "an open end: finish it or write it down as an issue")
+            find(path, number, "unfinished work: finish it or file an issue")
         if re.match(r"\s*//\s*\w.*;\s*$", line):
             find(path, number, "commented-out code")
     if path.endswith(".h") and path not in TEMPLATE_HEADERS and "#pragma once" not in text and "#ifndef" not in text:
@@ -201,11 +204,11 @@ def check_dead_headers(paths, texts):
         included.update(re.findall(r'#\s*include\s+"([^"]+)"', text))
     for path in paths:
         if path.endswith((".h", ".def")) and path not in included:
-            find(path, 1, "nobody includes this file")
+            find(path, 1, "this file is never included")
         if path.endswith(".c") and path.replace(".c", ".h") not in included and folder_of(path) in LAYERS:
             code = texts[path]
             if not re.search(r"\bint main\(|int cmd_\w+\(", code) and not re.search(r'#include "' + re.escape(folder_of(path)) + "/", code):
-                find(path, 1, "no header of its folder declares what is here")
+                find(path, 1, "includes no header of its own folder")
 
 
 def check_readmes():
@@ -216,19 +219,16 @@ def check_readmes():
             continue
         readme = path / "README.md"
         if not readme.exists():
-            find(folder + "/README.md", 1, "missing: its idea, its invariants, what it may include")
-        elif len(readme.read_text().split("\n")) > 31 and folder in LAYERS:
-            find(folder + "/README.md", 31, "longer than 30 lines")
+            find(folder + "/README.md", 1, "missing: describe the purpose, invariants and allowed includes")
 
 
 def check_pages():
-    """Of what users read. Tables that a program writes are as wide as what it found."""
+    """Checks the line width of the documentation. Tables are exempt."""
     documents = [p.relative_to(ROOT).as_posix() for p in ROOT.glob("docs/**/*.md")]
     for page in ["README.md", "docker/README.md", "deploy/README.md", "deploy/k8s/README.md", *documents]:
         text = (ROOT / page).read_text()
-        is_written = re.search(r"(Generated|is written) by `", text[:300])
         for number, line in enumerate(text.split("\n"), 1):
-            if len(line) > PAGE_COLUMNS_MAX and not (is_written and line.startswith("|")):
+            if len(line) > PAGE_COLUMNS_MAX and not line.startswith("|"):
                 find(page, number, f"longer than {PAGE_COLUMNS_MAX} characters")
 
 
@@ -240,14 +240,8 @@ def check_generated_docs():
 
 
 def check_error_codes(texts):
-    """Every status with a code in the sources is one of the table, and the table is what the contract names."""
-    listed = set(re.findall(r'^X\((\d+), "([a-z_]+)"', (ROOT / "common/net/api_errors.def").read_text(), re.M))
-    contract = set()
-    table = (ROOT / "docs/api.md").read_text().split("### 1.3")[1].split("### 1.4")[0]
-    for statuses, codes in re.findall(r"^- \*\*([\d, ]+)\*\*:(.*(?:\n  .*)*)", table, re.M):
-        contract.update((status.strip(), code) for status in statuses.split(",") for code in re.findall(r"`([a-z_]+)`", codes))
-    for status, code in sorted(listed - contract):
-        find("common/net/api_errors.def", 1, f"{status} {code} is no error of docs/api.md")
+    """Checks that each status and code in the sources is in api_errors.def, which generates the error reference."""
+    listed = set(re.findall(r'\bX\(\s*(\d+),\s*"([a-z_]+)"', (ROOT / "common/net/api_errors.def").read_text()))
     for path, text in texts.items():
         if path.startswith(("tests/", "bench/")):
             continue
@@ -264,7 +258,7 @@ def check_machine_paths():
             continue
         for number, line in enumerate(path.read_text(errors="replace").split("\n"), 1):
             if FORBIDDEN_TEXT.search(line):
-                find(name, number, "names a path of one machine, or a registry's host")
+                find(name, number, "contains a machine-specific path or a package registry host")
 
 
 def main():

@@ -1,4 +1,4 @@
-/* Waits on a plain libuv loop. */
+/* Test helper that runs a libuv loop until a condition is true. */
 #pragma once
 
 #include <poll.h>
@@ -7,9 +7,12 @@
 
 #define LOOP_LOOK_MS 5
 
-/* Runs the loop until is_true (NULL: never), or false after timeout_ms. The turn in which it comes true is the last, so the caller sees that
- * moment and not what a thread or a socket brings next: that is why this has no timer, which would take one more turn to close. It looks every
- * few milliseconds, for what another thread or process brings about is no event of the loop. */
+/* Runs the loop until is_true(arg) holds. Returns false after timeout_ms. If is_true is NULL, the loop runs until the
+ * timeout.
+ *
+ * The loop stops in the iteration in which the condition becomes true, so the caller does not see the effects of later
+ * events. A timer is not used because closing it would take another iteration. The condition is also polled every few
+ * milliseconds, because another thread or process can change it without waking the loop. */
 static inline bool loop_until(uv_loop_t *loop, bool (*is_true)(void *arg), void *arg, uint64_t timeout_ms)
 {
     uv_update_time(loop);

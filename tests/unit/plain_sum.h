@@ -1,5 +1,5 @@
-/* Exact sums as slow and plain as can be, to judge those of the engine by: each binary place has a counter of its own, and what is written down
- * as a hexadecimal number is rounded by strtod. */
+/* A slow, simple reference implementation of exact sums, used to verify the engine's results. Each bit position has its
+ * own counter. The result is formatted as a hexadecimal float so that strtod() does the rounding. */
 #pragma once
 
 #include <math.h>
@@ -9,13 +9,14 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define PLAIN_LOWEST (-2200)                                /* the least square is 2^-2148 */
+#define PLAIN_LOWEST (-2200) /* Lowest exponent. The smallest nonzero square of a double is 2^-2148. */
 #define PLAIN_PLACES 4480
 #define PLAIN_DIGITS (PLAIN_PLACES / 4)
 
 struct plain_sum {
-    int64_t at[PLAIN_PLACES];                               /* times 2^(PLAIN_LOWEST + i); digits once settled */
-    bool is_negative;                                       /* once settled */
+    /* Element i has the weight 2^(PLAIN_LOWEST + i). Each element is 0 or 1 after plain_normalize(). */
+    int64_t at[PLAIN_PLACES];
+    bool is_negative; /* Valid after plain_normalize(). */
 };
 
 /* Adds sign * whole * 2^exponent. */
@@ -38,7 +39,7 @@ static inline void plain_add(struct plain_sum *to, double x)
     plain_add_scaled(to, (uint64_t)fraction, exponent, x < 0 ? -1 : 1);
 }
 
-/* Carries until each place holds 0 or 1. */
+/* Propagates carries until every position is 0 or 1. */
 static inline void plain_settle(struct plain_sum *n)
 {
     int64_t carry = 0;
@@ -47,14 +48,14 @@ static inline void plain_settle(struct plain_sum *n)
         n->at[i] = digit;
         carry = (all - digit) / 2;
     }
-    if (carry == 0) return;                                 /* else below 0 */
+    if (carry == 0) return; /* A remaining carry means that the sum is negative. */
     for (int i = 0; i < PLAIN_PLACES; i++) n->at[i] = -n->at[i];
-    n->at[PLAIN_PLACES - 1] += 2;                           /* 2^PLAIN_PLACES - n: its opposite */
+    n->at[PLAIN_PLACES - 1] += 2; /* The magnitude is the two's complement, 2^PLAIN_PLACES - n. */
     plain_settle(n);
     n->is_negative = !n->is_negative;
 }
 
-/* to += times * n * n; n settled. */
+/* Computes to += times * n * n. `n` must be normalized. */
 static inline void plain_add_square(struct plain_sum *to, const struct plain_sum *n, int times)
 {
     int ones[PLAIN_PLACES], count = 0;
@@ -64,7 +65,8 @@ static inline void plain_add_square(struct plain_sum *to, const struct plain_sum
         for (int j = 0; j < count; j++) to->at[ones[i] + ones[j] + PLAIN_LOWEST] += times;
 }
 
-/* The double nearest to n / divisor, by long division; whatever is left is one more digit. */
+/* Returns the double nearest to n / divisor, using long division. A nonzero remainder is appended as a sticky digit so
+ * that the result is rounded correctly. */
 static inline double plain_divide(struct plain_sum *n, uint64_t divisor)
 {
     char text[PLAIN_DIGITS + 32] = "0x";

@@ -1,4 +1,5 @@
-/* Runs every registered test, or those whose name contains argv[1]; exit code 1 if one failed. */
+/* The test runner. Runs all registered tests, or those whose name contains argv[1]. Exits with status 1 if a test fails
+ * or no test matches. */
 #include "tests/unit/test.h"
 
 #include <malloc.h>
@@ -13,7 +14,8 @@
 #include <unistd.h>
 
 #define TESTS_MAX 4096
-/* Ports below those that the kernel picks by itself, in blocks: tests/harness/process.py takes its own by the same names. */
+/* Ports are reserved in blocks below the kernel's ephemeral range. tests/harness/process.py uses the same reservation
+ * scheme. */
 #define PORT_FIRST 10000u
 #define PORT_BLOCKS 200u
 #define PORT_BLOCK 100u
@@ -25,7 +27,7 @@ static struct {
 } tests[TESTS_MAX];
 static unsigned tests_count;
 static bool has_failed;
-static const char *running;              /* the test that runs */
+static const char *running; /* Name of the current test. */
 
 void test_register(const char *name, const char *file, test_fn run)
 {
@@ -52,7 +54,8 @@ void test_check_text(const char *file, int line, const char *what, struct text g
     test_fail(file, line, "%s is\n  %.*s\nexpected\n  %.*s", what, TEXT_ARGS(got), TEXT_ARGS(expected));
 }
 
-/* The first port of a block that is ours while we live: the name of an abstract socket can be bound once, and is free again when its owner has ended. */
+/* Reserves a block of ports and returns its first port. An abstract Unix socket serves as the lock, because its name
+ * can be bound only once and is released when the process exits. */
 static unsigned take_port_block(void)
 {
     for (unsigned i = 0; i < PORT_BLOCKS; i++) {
@@ -94,10 +97,10 @@ uint16_t test_port(void)
     }
 }
 
-/* Only calls that a signal handler may make. */
+/* Signal handler. Must call only async-signal-safe functions. */
 static void on_alarm(int number)
 {
-    static const char what[] = "\nFAILED: it still runs after TEST_SECONDS_MAX: ";
+    static const char what[] = "\nFAILED: test exceeded TEST_SECONDS_MAX: ";
     (void)number;
     (void)!write(STDERR_FILENO, what, sizeof what - 1);
     (void)!write(STDERR_FILENO, running, strlen(running));
@@ -117,7 +120,7 @@ int main(int argc, char **argv)
         clock_t before = clock();
         tests[i].run();
         double used_s = (double)(clock() - before) / CLOCKS_PER_SEC;
-        if (used_s >= 1.0) printf("%.1f s of a processor: %s\n", used_s, tests[i].name);
+        if (used_s >= 1.0) printf("%.1f s of CPU time: %s\n", used_s, tests[i].name);
         if (has_failed) fprintf(stderr, "FAILED %s (%s)\n", tests[i].name, tests[i].file);
         failed += has_failed;
         passed += !has_failed;
@@ -125,5 +128,5 @@ int main(int argc, char **argv)
     printf("%u passed, %u failed\n", passed, failed);
     if (failed == 0) return passed == 0;
     (void)fflush(NULL);
-    _exit(1);                            /* a test that failed has left its threads and loops behind: an orderly exit may wait for them for ever */
+    _exit(1); /* A failed test may leave threads and loops running, which could make exit() hang. */
 }

@@ -1,4 +1,5 @@
-/* The whole unit test framework: TEST registers a sentence, CHECK compares, the last line is "N passed, N failed". */
+/* The unit test framework. TEST defines and registers a test, and the CHECK macros make assertions. The last line of
+ * output is "N passed, N failed". */
 #pragma once
 
 #include <inttypes.h>
@@ -9,26 +10,27 @@
 
 #include "common/base/text.h"
 
-/* How long a test waits for what must happen: it only guards against hanging, so that a busy machine is no failure. It is below
- * the half minute after which a quiet connection asks by itself: nothing that waits may be saved by that. */
+/* Maximum time to wait for an expected event. The value is generous so that tests pass on a busy machine. It must stay
+ * below the 30 s keepalive interval, or a keepalive could wake a stuck connection and hide a bug. */
 #define TEST_PATIENCE_MS 20000u
-/* The same for a whole test, whatever it waits for and how often: the run ends and names it. */
+/* Time limit for a whole test. If a test exceeds the limit, the runner prints the test's name and aborts. */
 #define TEST_SECONDS_MAX 900u
 
-/* How many repetitions: all, or few where a sanitizer makes each take many times as long. `./test.sh unit` has all. */
+/* Selects an iteration count: `few` in sanitizer builds, which are much slower, and `all` otherwise. */
 #if defined(__SANITIZE_ADDRESS__) || defined(__SANITIZE_THREAD__)
 #define TEST_MANY(all, few) (few)
 #else
 #define TEST_MANY(all, few) (all)
 #endif
 
-/* A number from the environment, for searches that are longer than the suite. */
+/* Returns the numeric value of an environment variable, or `fallback` if the variable is unset or invalid. Use this to
+ * make randomized tests run longer on demand. */
 uint64_t test_setting(const char *name, uint64_t otherwise);
 
-/* Allocated and not freed, by the allocator that is in use: that of a sanitizer tells mallinfo nothing. */
+/* Returns the number of heap bytes in use. Also works under sanitizers, whose allocators bypass mallinfo2(). */
 size_t test_heap_bytes(void);
 
-/* A free port of loopback that no other test on this machine is given while this process lives. */
+/* Returns a free loopback port. No other test on this machine gets the same port until this process exits. */
 uint16_t test_port(void);
 
 typedef void (*test_fn)(void);
@@ -41,7 +43,7 @@ void test_check_text(const char *file, int line, const char *what, struct text g
     __attribute__((constructor)) static void test_register_##name(void) { test_register(#name, __FILE__, test_##name); } \
     static void test_##name(void)
 
-/* A failed check fails the test and leaves it. */
+/* If the condition is false, marks the test as failed and returns from the current function. */
 #define CHECK(condition) \
     do { \
         if (!(condition)) { \
@@ -57,6 +59,6 @@ void test_check_text(const char *file, int line, const char *what, struct text g
             return; \
         } \
     } while (0)
-/* Strings; shows both. Goes on after a failure. */
+/* These macros compare two strings and print both on a mismatch. Unlike CHECK, they continue after a failure. */
 #define CHECK_STR(got, expected) test_check_text(__FILE__, __LINE__, #got, text_of(got), text_of(expected))
 #define CHECK_TEXT(got, expected) test_check_text(__FILE__, __LINE__, #got, (got), text_of(expected))

@@ -1,15 +1,15 @@
-"""D-B01: the broker is stopped in order and started after two seconds: sessions are resumed, nothing is lost."""
+"""D-B01: Shut the broker down gracefully and restart it after 2 s. Sessions must resume without event loss."""
 import threading
 import time
 
 from tests.drills.rig import Rig
 
-ABOUT = {"id": "D-B01", "title": "Orderly broker restart", "n": 20, "quick": 2, "is_patient": True}
+ABOUT = {"id": "D-B01", "title": "Graceful broker restart", "n": 20, "quick": 2, "relaxed_timeouts": True}
 AWAY_S = 2.0
 FLOW_MS_MAX = 2000
 
 
-def strike(drill, rig):
+def inject_fault(drill, rig):
     everything = list(range(rig.load.topics))
     rig.fault("broker SIGTERM", everything)
     drill.prove("broker SIGTERM", rig.cluster.broker.process.terminate() == 0)
@@ -25,7 +25,7 @@ def run(drill):
     with Rig(drill) as rig:
         for _ in drill.repeat():
             rig.pause()
-            strike(drill, rig)
+            inject_fault(drill, rig)
         rig.settle()
         rig.check_after()
     drill.gate_samples("flow_after_listening_ms", max=FLOW_MS_MAX)

@@ -1,16 +1,18 @@
-"""D-B02: the broker is killed: it may lose what it has not saved, and every gap in the stream must be reported.
+"""D-B02: Kill the broker. It may lose unsaved events, but perun must report every lost event as a gap.
 
-The shipped broker saves once a second; the first crash comes when the sessions of the pipelines have been saved. A session younger
-than that is lost with the broker, and so is what arrives before its pipeline has subscribed again. How much that is depends on the machine, so
-a quick run only shows it; that each lost event is reported is exact. Outputs go on to the sink at once, however many it has not acknowledged:
-what waits for it in the broker is lost with the broker, and no pipeline can know."""
+The broker saves once per second, as in the shipped configuration. The first crash waits until the pipeline sessions
+have been saved. Otherwise the broker would lose them, along with all events that arrive before the pipelines
+resubscribe. The number of lost events depends on the machine, so a quick run does not limit it.
+
+The broker's in-flight limit is disabled so that outputs never queue for the sink. A crash would lose queued outputs,
+and no pipeline could detect that."""
 import time
 
 from tests.drills.rig import Rig
 from tests.drills.sockets import connections, sockets
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-B02", "title": "Broker crash", "n": 50, "quick": 3, "is_patient": True}
+ABOUT = {"id": "D-B02", "title": "Broker crash", "n": 50, "quick": 3, "relaxed_timeouts": True}
 RATE = 1000
 LOST_PER_CRASH_MAX = 5
 SAVED_S = 3.0
@@ -18,13 +20,15 @@ BETWEEN_S = (2.0, 4.0)
 
 
 def crash(broker, load):
-    """SIGKILL, with all that the broker has written to the load delivered. A socket that is closed with bytes unread is reset, and what it had not sent
-    is thrown away (RFC 2525, section 2.17): outputs that the broker has acknowledged."""
+    """Kill the broker after its socket buffers to the load generator have drained.
+
+    Closing a socket with unread data resets it and discards unsent data (RFC 2525, section 2.17). That would lose
+    outputs that the broker has already acknowledged."""
     def unsent_bytes():
         return sum(one.unsent_bytes for one in sockets(f"sport = :{broker.port}") if one.peer_port in ports)
     ports = {local for local, _ in connections(load.pid)}
     broker.process.freeze()
-    wait_until(lambda: unsent_bytes() == 0, what="the load to have all that the broker wrote")
+    wait_until(lambda: unsent_bytes() == 0, what="the broker's send buffers to drain")
     broker.process.kill()
 
 
@@ -48,5 +52,5 @@ def run(drill):
         rig.check_after()
     drill.gate("lost in the worst crash", max(rig.lost_per_fault(result).values(), default=0), LOST_PER_CRASH_MAX, "events", n=drill.n)
     drill.figure("lost by the broker", len(result["lost"]), "events")
-    drill.gate("lost and not reported as a gap, or the other way round", abs(len(result["lost"]) - reported), 0, "events", n=drill.n, is_exact=True)
+    drill.gate("difference between lost events and reported gaps", abs(len(result["lost"]) - reported), 0, "events", n=drill.n, is_exact=True)
     drill.gate_samples("flow_after_listening_ms")

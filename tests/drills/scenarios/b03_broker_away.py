@@ -1,10 +1,12 @@
-"""D-B03: for a minute no packet of a worker reaches the broker: pipelines say so, coordinators stay ready, and nobody hammers."""
+"""D-B03: Partition all workers from the broker for a minute.
+
+Pipelines must report the outage, coordinators must stay ready, and the reconnect rate must stay low."""
 import time
 
 from tests.drills.rig import Rig, filter_program
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-B03", "title": "Broker away for a minute", "n": 1, "quick": 0, "namespace": True}
+ABOUT = {"id": "D-B03", "title": "Broker unreachable for a minute", "n": 1, "quick": 0, "namespace": True}
 AWAY_S = 60.0
 CONNECTS_PER_S_MAX = 20
 FLOW_MS_MAX = 2000
@@ -19,23 +21,23 @@ def run(drill):
     with Rig(drill, is_walled=True) as rig:
         everything = list(range(rig.load.topics))
         for _ in drill.repeat():
-            moment = rig.cut(rig.cluster.workers, [rig.cluster.broker], "cut from the broker")
+            moment = rig.cut(rig.cluster.workers, [rig.cluster.broker], "partition from the broker")
             try:
-                wait_until(lambda: disconnected(rig) == len(everything), AWAY_S / 2, "every pipeline to say that its broker is away", every=0.2)
+                wait_until(lambda: disconnected(rig) == len(everything), AWAY_S / 2, "every pipeline to report the broker as disconnected", every=0.2)
                 drill.sample("cause_visible_ms", (time.monotonic_ns() - moment) / 1e6)
             except AssertionError as problem:
                 drill.note(str(problem))
             spec = {"name": "meanwhile", "pipelines": [{"name": "p", "source": filter_program("m/in", "m/out")}]}
-            drill.gates_of("deploys refused meanwhile", rig.cluster.api().post("pipeline-groups?wait=0", spec).status not in (200, 201))
+            drill.gates_of("deployments rejected during the outage", rig.cluster.api().post("pipeline-groups?wait=0", spec).status not in (200, 201))
             left = AWAY_S - (time.monotonic_ns() - moment) / 1e9
             rig.load.wait_some(max(0.1, left))
-            drill.gates_of("coordinators not ready meanwhile", any(c.api.get("/readyz").status != 200 for c in rig.cluster.coordinators))
-            drill.gate("connects a second", rig.wall.counted("syns") / AWAY_S, CONNECTS_PER_S_MAX, "1/s", n=1, is_exact=True)
-            healed = rig.heal("cut")
+            drill.gates_of("coordinators not ready during the outage", any(c.api.get("/readyz").status != 200 for c in rig.cluster.coordinators))
+            drill.gate("connection attempts per second", rig.wall.counted("syns") / AWAY_S, CONNECTS_PER_S_MAX, "1/s", n=1, is_exact=True)
+            healed = rig.heal("partition")
             flowing = [rig.load.wait_arrival(topic, healed, 30) for topic in everything]
             drill.sample("flow_after_return_ms", (max(flowing) - healed) / 1e6)
             caught_up = rig.load.wait_after(everything, healed, 120)
-            drill.figure("backlog worked off after", (max(caught_up.values()) - healed) / 1e6, "ms")
+            drill.figure("time to drain the backlog", (max(caught_up.values()) - healed) / 1e6, "ms")
             rig.wait_whole(60)
         rig.settle()
         rig.check_after()

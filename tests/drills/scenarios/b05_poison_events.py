@@ -1,4 +1,6 @@
-"""D-B05: one event in a hundred cannot be read: each of these is once in the dead-letter topic with its reason, all others go on."""
+"""D-B05: Make one event in a hundred invalid.
+
+Each invalid event must produce exactly one dead letter with the right reason. Valid events must be unaffected."""
 import base64
 import json
 import threading
@@ -6,13 +8,13 @@ import threading
 from tests.drills.rig import Rig
 from tests.harness import load as harness_load
 
-ABOUT = {"id": "D-B05", "title": "Poison events", "n": 400, "quick": 60, "is_patient": True}
+ABOUT = {"id": "D-B05", "title": "Poison events", "n": 400, "quick": 60, "relaxed_timeouts": True}
 DEAD = "dead/drill"
 HUGE_BYTES = 2 << 20
 
 
 def poison(number):
-    """(payload, reason) of the number-th unreadable event; each payload is unlike the others."""
+    """Return a unique invalid payload and its expected dead-letter reason."""
     kinds = [(f'{{"seq":{number}'.encode(), "malformed_json"), (f'[{number}]'.encode(), "not_an_object"),
              (b'{"a":"\xff\xfe"' + f',"n":{number}}}'.encode(), "invalid_utf8"), (b"[" * 70 + str(number).encode() + b"]" * 70, "too_deep"),
              (f'{{"n":NaN,"i":{number}}}'.encode(), "malformed_json"), (f"{number} words".encode(), "malformed_json")]
@@ -22,7 +24,7 @@ def poison(number):
 
 
 class DeadLetters:
-    """Counts what arrives on the dead-letter topic, and sends the poison."""
+    """An MQTT client that publishes the invalid events and collects the dead letters."""
 
     def __init__(self, broker):
         self.client = harness_load.new_client("drill-poison")
@@ -34,7 +36,7 @@ class DeadLetters:
         self.client.on_message = self._on_message
         self.client.connect(broker.host, broker.port)
         self.client.loop_start()
-        assert self.subscribed.wait(30), "no subscription to the dead letters"
+        assert self.subscribed.wait(30), "timed out subscribing to the dead-letter topic"
 
     def _on_message(self, _client, _data, message):
         with self.changed:
@@ -73,9 +75,9 @@ def run(drill):
         rig.settle(doubled_max=0, doubled_mean_max=0)
         rig.check_after()
     wrong = [(k, sent[k], got[k]) for k in sent if k in got and set(got[k]) != {sent[k]}]
-    drill.gate("poison without a dead letter", sum(k not in got for k in sent), 0, "events", n=len(sent), is_exact=True)
-    drill.gate("poison with more than one dead letter", sum(len(v) > 1 for v in got.values()), 0, "events", n=len(sent), is_exact=True)
-    drill.gate("dead letters with another reason", len(wrong), 0, "events", n=len(sent), is_exact=True)
-    drill.gate("dead letters of good events", sum(k not in sent for k in got), 0, "events", n=len(sent), is_exact=True)
+    drill.gate("invalid events without a dead letter", sum(k not in got for k in sent), 0, "events", n=len(sent), is_exact=True)
+    drill.gate("invalid events with several dead letters", sum(len(v) > 1 for v in got.values()), 0, "events", n=len(sent), is_exact=True)
+    drill.gate("dead letters with the wrong reason", len(wrong), 0, "events", n=len(sent), is_exact=True)
+    drill.gate("dead letters for valid events", sum(k not in sent for k in got), 0, "events", n=len(sent), is_exact=True)
     if wrong:
         drill.note(f"first wrong reasons (payload, expected, got): {wrong[:5]}")

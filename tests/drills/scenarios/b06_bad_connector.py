@@ -1,4 +1,6 @@
-"""D-B06: connectors that cannot work: the cause is visible within two seconds, retries cost next to nothing, good pipelines do not notice."""
+"""D-B06: Deploy pipelines with misconfigured connectors.
+
+The cause must be visible within 2 s, retries must use almost no CPU, and other pipelines must be unaffected."""
 import pathlib
 import time
 
@@ -6,15 +8,15 @@ from tests.drills.rig import HANG_S, Rig
 from tests.harness.cluster import Broker
 from tests.harness.process import free_port, wait_until
 
-ABOUT = {"id": "D-B06", "title": "Bad connector", "n": 1, "quick": 1, "local_only": "needs a second broker, with passwords", "is_patient": True}
+ABOUT = {"id": "D-B06", "title": "Bad connector", "n": 1, "quick": 1, "local_only": "needs a second broker that requires a password", "relaxed_timeouts": True}
 VISIBLE_MS_MAX = 2000
 CPU_SHARE_MAX = 0.01
-SETTLE_S = 3.0                           # the last events are through, and other workers have been tried
+SETTLE_S = 3.0  # Time for the last events to drain and for the connectors to be probed from other workers.
 IDLE_S = 5.0
 
 
 def cpu_seconds(pid):
-    """By the scheduler's own account: that of /proc/PID/stat is sampled, and here a tick is a fifth of what is allowed."""
+    """Return the CPU time from schedstat. /proc/PID/stat is too coarse, because one tick is a fifth of the limit."""
     return sum(int(path.read_text(encoding="ascii").split()[0]) for path in pathlib.Path(f"/proc/{pid}/task").glob("*/schedstat")) / 1e9
 
 
@@ -31,7 +33,7 @@ def bad_connectors(rig, guarded):
 
 
 def cause_of(rig, name):
-    """The error of the placement, else what the health of its connector says."""
+    """Return the placement's error, or else the last error of its disconnected connector."""
     placement = rig.cluster.api().get(f"pipeline-groups/{name}").json["placements"][0]
     health = [h for p in rig.cluster.api().get("metrics").json["pipelines"] if p["group"] == name for h in p["connector_health"]]
     return placement["error"] or next((h.get("last_error") for h in health if not h["connected"]), None)
@@ -53,7 +55,7 @@ def run(drill):
                 source = f'stream Hot = E.from({name}, topic: "bad/in").where(x > 1).to({name}, topic: "bad/out")\n'
                 rig.cluster.api().post("pipeline-groups?wait=0", {"name": name, "pipelines": [{"name": "p", "source": source}]})
                 try:
-                    cause = wait_until(lambda n=name: cause_of(rig, n), HANG_S, f"a cause of {name}", every=0.01)
+                    cause = wait_until(lambda n=name: cause_of(rig, n), HANG_S, f"an error to be reported for {name}", every=0.01)
                     drill.sample("cause_visible_ms", (time.monotonic_ns() - moment) / 1e6)
                     drill.note(f"{name}: {cause}")
                 except AssertionError as problem:
@@ -64,7 +66,9 @@ def run(drill):
         before, began = [cpu_seconds(w.process.pid) for w in rig.cluster.workers], time.monotonic()
         idle(IDLE_S)
         shares = [(cpu_seconds(w.process.pid) - b) / (time.monotonic() - began) for w, b in zip(rig.cluster.workers, before)]
-        for name in names:                   # what retries for ever never stands still: the pictures are compared without it
+        # Delete the failing groups, because their retries would keep changing the cluster views that are compared
+        # below.
+        for name in names:
             answer = rig.cluster.api().delete(f"pipeline-groups/{name}")
             assert answer.status == 200, answer
         guarded.stop()
@@ -72,4 +76,4 @@ def run(drill):
         rig.check_after()
     drill.gate("bad connectors with a visible cause", len(drill.samples.get("cause_visible_ms", [])), 4 * drill.n, "", is_exact=True, is_minimum=True)
     drill.gate_samples("cause_visible_ms", max=VISIBLE_MS_MAX)
-    drill.gate("processor share of idle retries", max(shares), CPU_SHARE_MAX, "", n=len(shares))
+    drill.gate("CPU share used by retries", max(shares), CPU_SHARE_MAX, "", n=len(shares))

@@ -1,11 +1,13 @@
-"""D-B07: a foreign client connects with a pipeline's client id, again and again: no reconnect war, the takeovers are counted, and the flow comes back."""
+"""D-B07: Repeatedly connect another client with a pipeline's client id.
+
+The worker must limit its reconnect rate, count the session takeovers, and resume output afterwards."""
 import threading
 import time
 
 from tests.drills.rig import Rig
 from tests.harness import load as harness_load
 
-ABOUT = {"id": "D-B07", "title": "Foreign client steals the client id", "n": 1, "quick": 0}
+ABOUT = {"id": "D-B07", "title": "Another client takes over the MQTT session", "n": 1, "quick": 0}
 STEALING_S = 10.0
 PERIOD_S = 0.25
 RECONNECTS_PER_S_MAX = 1.0
@@ -18,7 +20,7 @@ def run(drill):
         client_id = f"perun-{group['placements'][0]['pipeline_id']}"
         broker = rig.cluster.broker.process
         since = len(broker.lines)
-        stolen = rig.fault("stolen session", [0])
+        stolen = rig.fault("session takeover", [0])
         for _ in range(int(STEALING_S / PERIOD_S)):
             thief = harness_load.new_client(client_id, clean=False)
             thief.connect(rig.cluster.broker.host, rig.cluster.broker.port)
@@ -27,7 +29,7 @@ def run(drill):
             thief.loop_stop()
             thief.disconnect()
         takeovers = [line for line in broker.lines[since:] if client_id in line and "already connected" in line]
-        drill.prove("stolen session", len(takeovers) > 0)
+        drill.prove("session takeover", len(takeovers) > 0)
         connects = [line for line in broker.lines[since:] if f"as {client_id} " in line and "p5" in line]
         said = rig.wait_said("session_stolen", stolen)
         drill.sample("incident_ms", (said.ns - stolen) / 1e6)
@@ -36,11 +38,11 @@ def run(drill):
         flowing = rig.load.wait_after([0], moment, 30)
         drill.sample("flow_after_theft_ms", (flowing[0] - moment) / 1e6)
         counted = rig.metric("perun_pipeline_mqtt_session_takeovers_total")
-        # What the thief acknowledges is gone, and what it took without acknowledging comes again later.
+        # Events that the other client acknowledged are lost. Events that it only received are redelivered later.
         rig.settle(lost_max=float("inf"), doubled_max=float("inf"), doubled_mean_max=float("inf"), is_ordered=False)
         rig.check_after()
-    drill.gate("reconnects a second", len(connects) / STEALING_S, RECONNECTS_PER_S_MAX, "1/s", is_exact=True)
-    drill.gate("cluster events that name the theft", len(shown), 1, "", is_exact=True, is_minimum=True)
+    drill.gate("reconnects per second", len(connects) / STEALING_S, RECONNECTS_PER_S_MAX, "1/s", is_exact=True)
+    drill.gate("cluster events that report the takeover", len(shown), 1, "", is_exact=True, is_minimum=True)
     drill.gate_samples("incident_ms", max=2000)
     drill.gate("takeovers counted by the worker", counted, 1, "", is_exact=True, is_minimum=True)
     drill.gate_samples("flow_after_theft_ms", max=5000)

@@ -1,13 +1,13 @@
-"""D-C01: the leader is killed: the next write is soon acknowledged under a new one, and no pipeline moves."""
+"""D-C01: Kill the Raft leader. A new leader must acknowledge writes promptly, and no pipeline may move."""
 import time
 
 from tests.drills.rig import Rig
 from tests.harness.writer import Writer
 
-ABOUT = {"id": "D-C01", "title": "Leader crash", "n": 300, "quick": 5, "is_patient": True}
+ABOUT = {"id": "D-C01", "title": "Leader crash", "n": 300, "quick": 5, "relaxed_timeouts": True}
 
 
-def strike(drill, rig):
+def inject_fault(drill, rig):
     leader = rig.cluster.wait_leader()
     others = [c for c in rig.cluster.coordinators if c is not leader]
     before = rig.owners()
@@ -26,7 +26,7 @@ def run(drill):
     with Rig(drill) as rig:
         for _ in drill.repeat():
             rig.pause()
-            strike(drill, rig)
+            inject_fault(drill, rig)
         rig.settle(doubled_max=0, doubled_mean_max=0)
         rig.check_after()
     drill.gate_samples("write_gap_ms", p99=1000)

@@ -1,13 +1,13 @@
-"""D-C02: any one node, coordinator or worker, is killed and comes back after 0 to 3 seconds: service goes on, nothing is lost."""
+"""D-C02: Kill a random coordinator or worker and restart it after 0 to 3 s. No event may be lost."""
 import time
 
 from tests.drills.rig import Rig
 
-ABOUT = {"id": "D-C02", "title": "Random node crash", "n": 200, "quick": 3, "is_patient": True}
+ABOUT = {"id": "D-C02", "title": "Random node crash", "n": 200, "quick": 3, "relaxed_timeouts": True}
 AWAY_S_MAX = 3.0
 
 
-def strike(drill, rig):
+def inject_fault(drill, rig):
     victim = rig.random.choice([*rig.cluster.coordinators, *rig.cluster.workers])
     moment, topics = rig.kill(victim)
     if topics:
@@ -16,16 +16,16 @@ def strike(drill, rig):
     begin = time.monotonic_ns()
     victim.start()
     rig.wait_whole()
-    drill.sample("whole_ms", (time.monotonic_ns() - begin) / 1e6)
+    drill.sample("recovery_ms", (time.monotonic_ns() - begin) / 1e6)
 
 
 def run(drill):
     with Rig(drill) as rig:
         for _ in drill.repeat():
             rig.pause()
-            strike(drill, rig)
+            inject_fault(drill, rig)
         rig.settle()
         rig.check_after()
-    drill.gate_samples("whole_ms", p99=3000)
+    drill.gate_samples("recovery_ms", p99=3000)
     if "elsewhere_ms" in drill.samples:
         drill.gate_samples("elsewhere_ms", p99=250)

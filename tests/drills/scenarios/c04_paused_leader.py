@@ -1,4 +1,6 @@
-"""D-C04: the leader stands still for a while and goes on: meanwhile another leads, afterwards it follows, and no worker is taken for dead."""
+"""D-C04: Freeze the Raft leader and then resume it.
+
+Another coordinator must take over, the old leader must rejoin, and no worker may be declared lost."""
 import time
 
 from tests.drills.rig import Rig
@@ -8,7 +10,7 @@ ABOUT = {"id": "D-C04", "title": "Paused leader returns", "n": 100, "quick": 0}
 PAUSE_S = (0.8, 4.0)
 
 
-def strike(drill, rig):
+def inject_fault(drill, rig):
     leader = rig.cluster.wait_leader()
     others = [c for c in rig.cluster.coordinators if c is not leader]
     with Writer(others) as writer:
@@ -30,7 +32,7 @@ def run(drill):
         begin = time.monotonic_ns()
         for _ in drill.repeat():
             rig.pause()
-            strike(drill, rig)
+            inject_fault(drill, rig)
         lost = rig.lines().all("worker_lost", begin)
         rig.settle(doubled_max=0, doubled_mean_max=0)
         rig.check_after()

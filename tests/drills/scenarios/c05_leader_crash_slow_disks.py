@@ -1,16 +1,18 @@
-"""D-C05: the leader is killed while the others still write what it sent, on slow disks: nobody else ends, nothing acknowledged is lost."""
+"""D-C05: Kill the Raft leader while its followers are still writing its entries to slow disks.
+
+No other coordinator may crash, and no acknowledged write may be lost."""
 import re
 
 from tests.drills.rig import HANG_S, Rig
 from tests.harness.process import wait_until
 from tests.harness.preload import slow_disk
 
-ABOUT = {"id": "D-C05", "title": "Leader crash with slow disks", "n": 500, "quick": 3, "is_patient": True,
-         "local_only": "a library in front of the process slows its disk down"}
+ABOUT = {"id": "D-C05", "title": "Leader crash with slow disks", "n": 500, "quick": 3, "relaxed_timeouts": True,
+         "local_only": "uses a preloaded library to slow down disk writes"}
 WRITE_MS = 40
 
 
-def strike(drill, rig):
+def inject_fault(drill, rig):
     leader = rig.cluster.wait_leader()
     others = [c for c in rig.cluster.coordinators if c is not leader]
 
@@ -18,8 +20,8 @@ def strike(drill, rig):
         return not all(c.process.is_alive() for c in others)
     rig.kill(leader)
     wait_until(lambda: has_ended() or rig.cluster.leader(others), HANG_S, "another leader")
-    rig.load.wait_some(2 * WRITE_MS / 1000)                      # what was being written when it died is on disk
-    drill.gates_of("leaders that took another coordinator with them", has_ended())
+    rig.load.wait_some(2 * WRITE_MS / 1000)  # Let the disk writes that were in progress at the crash complete.
+    drill.gates_of("leader crashes followed by a follower crash", has_ended())
     for coordinator in rig.cluster.coordinators:
         if not coordinator.process.is_alive():
             coordinator.start()
@@ -34,9 +36,9 @@ def mean_write_ms(coordinator):
 
 def run(drill):
     with Rig(drill, workers=1, pipelines=1, rate=100, env=slow_disk(WRITE_MS)) as rig:
-        drill.gate("a write to the log, mean", mean_write_ms(rig.cluster.wait_leader()), WRITE_MS, "ms", n=1, is_minimum=True, is_exact=True)
+        drill.gate("mean log write time", mean_write_ms(rig.cluster.wait_leader()), WRITE_MS, "ms", n=1, is_minimum=True, is_exact=True)
         for _ in drill.repeat():
             rig.pause()
-            strike(drill, rig)
+            inject_fault(drill, rig)
         rig.settle()
         rig.check_after()

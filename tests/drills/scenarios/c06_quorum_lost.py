@@ -1,26 +1,28 @@
-"""D-C06: two of three coordinators die. Events flow on, writes are refused instead of hanging, and when one is back everything is as it was."""
+"""D-C06: Kill two of three coordinators.
+
+Events must keep flowing, and writes must fail instead of hanging. When quorum returns, no pipeline may have moved."""
 import threading
 import time
 
 from tests.drills.rig import HANG_S, Rig
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-C06", "title": "Quorum lost", "n": 20, "quick": 1, "is_patient": True}
+ABOUT = {"id": "D-C06", "title": "Quorum lost", "n": 20, "quick": 1, "relaxed_timeouts": True}
 AWAY_S = 5.0
-REFUSED_MS_MAX = 9500                    # any answer comes within this
+REFUSED_MS_MAX = 9500  # The API must respond to every request within this time.
 
 
-def strike(drill, rig):
+def inject_fault(drill, rig):
     left = rig.random.choice(rig.cluster.coordinators)
     others = [c for c in rig.cluster.coordinators if c is not left]
     before = rig.owners()
     for coordinator in others:
         rig.kill(coordinator)
-    wait_until(lambda: left.raft()["leader_id"] is None, HANG_S, "the one that is left to know no leader")
+    wait_until(lambda: left.raft()["leader_id"] is None, HANG_S, "the remaining coordinator to report no leader")
     asked = time.monotonic_ns()
     answer = left.api.post("connectors", {"name": "refused", "connector_type": "console", "params": {}})
     drill.sample("refused_ms", (time.monotonic_ns() - asked) / 1e6)
-    drill.gates_of("writes taken without a majority", answer.status not in (421, 503))
+    drill.gates_of("writes accepted without a quorum", answer.status not in (421, 503))
     threading.Event().wait(AWAY_S)
     rig.load.wait_after(range(rig.load.topics), time.monotonic_ns())
     others[0].start()
@@ -29,15 +31,15 @@ def strike(drill, rig):
     drill.sample("leader_after_return_ms", (time.monotonic_ns() - back) / 1e6)
     others[1].start()
     rig.wait_whole()
-    drill.gates_of("losses of a majority that moved a pipeline", rig.owners() != before)
+    drill.gates_of("quorum losses that moved a pipeline", rig.owners() != before)
 
 
 def run(drill):
-    drill.writes_s = 0                       # its clients would count what is refused here as failed
+    drill.writes_s = 0  # Disable the background writers, which would count the expected rejections as failures.
     with Rig(drill) as rig:
         for _ in drill.repeat():
             rig.pause()
-            strike(drill, rig)
+            inject_fault(drill, rig)
         rig.settle(doubled_max=0, doubled_mean_max=0)
         rig.check_after()
     drill.gate_samples("refused_ms", max=REFUSED_MS_MAX)

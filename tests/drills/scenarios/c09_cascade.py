@@ -1,14 +1,14 @@
-"""D-C09: a worker, its coordinator and the leader die within a second: no majority is left for a while; when it is, everything runs again."""
+"""D-C09: Kill a worker, its coordinator and the leader within a second. Output must resume when quorum returns."""
 import time
 
 from tests.drills.rig import Rig
 
-ABOUT = {"id": "D-C09", "title": "Cascade", "n": 30, "quick": 1, "is_patient": True}
+ABOUT = {"id": "D-C09", "title": "Cascading failure", "n": 30, "quick": 1, "relaxed_timeouts": True}
 BETWEEN_S_MAX = 0.4
 WITHOUT_MAJORITY_S = (0.3, 1.5)
 
 
-def strike(drill, rig):
+def inject_fault(drill, rig):
     worker = rig.loaded_worker()
     leader = rig.cluster.wait_leader()
     followers = [c for c in rig.cluster.coordinators if c is not leader]
@@ -31,7 +31,7 @@ def run(drill):
     with Rig(drill) as rig:
         for _ in drill.repeat():
             rig.pause()
-            strike(drill, rig)
+            inject_fault(drill, rig)
         rig.settle()
         rig.check_after()
     drill.gate_samples("delivered_by_survivors_ms", p99=2500)

@@ -1,5 +1,6 @@
-"""D-C10: coordinators are killed, stand still, are cut off and lose their disks while clients write by way of all of them: what they were answered is
-what one copy of the state could have answered, nothing that was acknowledged is lost, and all coordinators say the same in the end."""
+"""D-C10: Kill, freeze and partition coordinators and damage their disks while clients read and write.
+
+The client history must be linearizable, no acknowledged write may be lost, and all coordinators must converge."""
 import itertools
 import json
 import math
@@ -15,32 +16,33 @@ from tests.drills.rig import when_quiet
 from tests.harness.http import Api
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-C10", "title": "Coordinators under fire", "n": 1000, "quick": 6, "namespace": True, "local_only": "it damages files of the log"}
+ABOUT = {"id": "D-C10", "title": "Linearizability under coordinator faults", "n": 1000, "quick": 6, "namespace": True, "local_only": "corrupts Raft log files"}
 CLIENTS, PAUSE_S = 8, 0.01
-KEYS, KEY_OPERATIONS = 6, 100            # written at a time; each as often, then another one follows
+KEYS, KEY_OPERATIONS = 6, 100  # KEYS keys are in use at a time. Each key is replaced after KEY_OPERATIONS operations.
 ANSWER_S_MAX = 2.0
-UNTOUCHED = 421                          # no leader: nothing was done
+UNTOUCHED = 421  # This status guarantees that the request had no effect.
 AWAY_S_MAX, STILL_S, CUT_S = 0.8, (0.4, 2.0), (0.5, 2.5)
 SAME_EVERYWHERE = ("connectors?limit=1000", "pipeline-groups?limit=1000", "events?limit=1000", "topology")
 
 
 class Key:
     def __init__(self, number):
-        self.is_group = number % 4 != 0                      # of connectors there may be 1,000
+        self.is_group = number % 4 != 0  # Most keys are groups, because a cluster allows only 1,000 connectors.
         self.name = f"{'g' if self.is_group else 'c'}{number}"
         self.path = f"{'pipeline-groups' if self.is_group else 'connectors'}/{self.name}"
         self.model = history.group if self.is_group else history.connector
-        self.operations = []             # appended to by all clients
-        self.version = None              # last seen, for if-match
+        self.operations = []  # All client threads append to this list.
+        self.version = None  # The last version seen, used for If-Match.
 
     def body(self, value):
         if not self.is_group:
             return {"name": self.name, "connector_type": "console", "params": {}, "description": value}
-        route = {"from_pipeline": "_external", "to_pipeline": "p", "event_types": [value]}         # has no part in what runs
+        # Store the value in a route, because routes do not affect running pipelines.
+        route = {"from_pipeline": "_external", "to_pipeline": "p", "event_types": [value]}
         return {"name": self.name, "pipelines": [{"name": "p", "source": "stream A = B"}], "routes": [route]}
 
-    def said(self, kind, answer):
-        """(status, version or description), as the model has it."""
+    def parse_response(self, kind, answer):
+        """Convert a response to the model's format, (status, version or description)."""
         body = answer.json
         if body.get("code") == "superseded":
             return history.DONE
@@ -51,14 +53,14 @@ class Key:
 
 
 class Clients:
-    """They write and read the same few keys by way of all coordinators. Nothing is sent twice."""
+    """Client threads that read and write a few shared keys through all coordinators. Requests are never retried."""
 
     def __init__(self, urls, seed):
         self.urls = urls
         self.numbers = itertools.count()
         self.keys = [Key(next(self.numbers)) for _ in range(KEYS)]
         self.all_keys = list(self.keys)
-        self.strange = []                # answers that no operation may get
+        self.malformed = []  # Descriptions of malformed responses.
         self.is_over = threading.Event()
         self.lock = threading.Lock()
         self.threads = [threading.Thread(target=self._run, args=(random.Random(f"{seed}/{n}"),), daemon=True) for n in range(CLIENTS)]
@@ -80,14 +82,15 @@ class Clients:
             key = self.keys[place]
             kind = chance.choices(["get", "put", "delete", "put" if key.is_group else "post"], [4, 4, 1, 2])[0]
             version = key.version if key.is_group and kind in ("put", "delete") and chance.random() < 0.5 else None
-            self.do(chance.choice(self.urls), key, kind, next(values) if kind in ("put", "post") else None, version)
+            self.send(chance.choice(self.urls), key, kind, next(values) if kind in ("put", "post") else None, version)
             with self.lock:
                 if len(key.operations) >= KEY_OPERATIONS and self.keys[place] is key:
                     self.keys[place] = Key(next(self.numbers))
                     self.all_keys.append(self.keys[place])
 
-    def do(self, url, key, kind, value=None, version=None):
-        """Does it once, and notes what is known of it; returns the answer's status, or None."""
+    def send(self, url, key, kind, value=None, version=None):
+        """Send one request and record it in the key's history. Return the HTTP status, or None if the request
+        failed."""
         path = {"get": f"{key.path}?consistency=strong", "post": "connectors", "put": f"{key.path}?wait=0"}.get(kind, key.path)
         headers = {"connection": "close", **({} if version is None else {"if-match": f'"{version}"'})}
         begin, said = time.monotonic(), None
@@ -96,27 +99,27 @@ class Clients:
             if answer.status == UNTOUCHED:
                 return answer.status
             if answer.status < 500:
-                said = key.said(kind, answer)
+                said = key.parse_response(kind, answer)
         except ConnectionError as error:
             if isinstance(error.__cause__, ConnectionRefusedError):
                 return None
         except (KeyError, ValueError) as error:
-            self.strange.append(f"{kind} {key.name}: {error!r}")
+            self.malformed.append(f"{kind} {key.name}: {error!r}")
         if said is not None or kind != "get":
             key.operations.append(Operation(kind, begin, math.inf if said is None else time.monotonic(), said, value, version))
         return said and said[0]
 
 
 def is_whole(cluster):
-    """All are there, vote, and have what the leader has."""
+    """Return True if all coordinators are healthy voters. Otherwise raise ValueError."""
     members = cluster.wait_leader().api.get("members").json["members"]
     if len(members) == len(cluster.coordinators) and all((m["role"], m["status"]) == ("voter", "HEALTHY") for m in members):
         return True
-    raise ValueError(members)            # which a wait in vain shows
+    raise ValueError(members)  # wait_until() includes this error in its timeout message.
 
 
 def damage(drill, folder, chance):
-    """A bit of something written in the last file of the log that has something; one made ahead has not."""
+    """Flip a random bit in the newest Raft log file that contains data. Preallocated files contain only zeros."""
     written = [path for path in folder.rglob("log-*") if path.read_bytes().strip(b"\0")]
     path = max(written, key=lambda p: p.stat().st_mtime)
     content = bytearray(path.read_bytes())
@@ -126,12 +129,14 @@ def damage(drill, folder, chance):
     drill.prove("damaged log", True)
 
 
-def strike(drill, cluster, wall, chance):
-    """A kill, and now and then something else with it. A disk is taken from one alone, and only when the others have everything."""
+def inject_fault(drill, cluster, wall, chance):
+    """Kill one or all coordinators, sometimes together with another fault.
+
+    Only one disk is wiped or corrupted at a time, and only while all coordinators are healthy."""
     what = chance.choices(["kill", "kill all", "wipe", "damage", "freeze", "cut"], [70, 5, 5, 5, 10, 5])[0]
     victim = cluster.wait_leader() if chance.random() < 0.5 else chance.choice(cluster.coordinators)
     if what in ("wipe", "damage"):
-        wait_until(lambda: is_whole(cluster), 60, "a whole group")
+        wait_until(lambda: is_whole(cluster), 60, "all coordinators to be healthy voters")
     if what == "freeze":
         other = chance.choice([c for c in cluster.coordinators if c is not victim])
         other.process.freeze()
@@ -141,7 +146,7 @@ def strike(drill, cluster, wall, chance):
     if what == "cut":
         wall.cut_peers(victim, [c for c in cluster.coordinators if c is not victim])
         time.sleep(chance.uniform(*CUT_S))
-        drill.prove("cut from peers", wall.heal() > 0)
+        drill.prove("partition from peers", wall.heal() > 0)
     victims = cluster.coordinators if what == "kill all" else [victim]
     for one in victims:
         one.process.kill()
@@ -155,7 +160,7 @@ def strike(drill, cluster, wall, chance):
     for one in victims:
         one.start(wait=False)
     if what in ("wipe", "damage"):
-        wait_until(lambda: is_whole(cluster), 60, f"{victim.name} to have everything again")
+        wait_until(lambda: is_whole(cluster), 60, f"{victim.name} to catch up")
 
 
 def pictures(cluster):
@@ -164,31 +169,31 @@ def pictures(cluster):
 
 def judge(drill, clients):
     operations = [o for key in clients.all_keys for o in key.operations]
-    acknowledged = [o for o in operations if o.kind != "get" and o.answer and o.answer[0] in (200, 201)]
+    acknowledged = [o for o in operations if o.kind != "get" and o.response and o.response[0] in (200, 201)]
     wrong = {key.name: found for key in clients.all_keys if (found := history.contradiction(key.operations, key.model))}
     drill.figure("operations", len(operations), "")
-    drill.figure("of unknown outcome", sum(o.answer is None for o in operations), "")
-    drill.gate("histories that one copy could not have answered", len(wrong), 0, "", n=len(clients.all_keys), is_exact=True)
+    drill.figure("operations with unknown outcome", sum(o.response is None for o in operations), "")
+    drill.gate("non-linearizable histories", len(wrong), 0, "", n=len(clients.all_keys), is_exact=True)
     drill.gate("writes acknowledged", len(acknowledged), drill.n, "", is_exact=True, is_minimum=True)
-    drill.gate("answers that are none", len(clients.strange), 0, "", n=len(operations), is_exact=True)
+    drill.gate("malformed responses", len(clients.malformed), 0, "", n=len(operations), is_exact=True)
     for key in (key for key in clients.all_keys if key.name in wrong):
         told = drill.logs / f"{drill.id}-{key.name}.txt"
-        told.write_text("\n".join(map(str, [*sorted(key.operations, key=lambda o: o.begin), "fits nowhere:", *wrong[key.name]])) + "\n")
+        told.write_text("\n".join(map(str, [*sorted(key.operations, key=lambda o: o.begin), "cannot be linearized:", *wrong[key.name]])) + "\n")
         drill.note(f"{told}: {wrong[key.name][1]}")
-    drill.note("\n".join(clients.strange[:5]))
+    drill.note("\n".join(clients.malformed[:5]))
 
 
 def fire(drill, cluster, wall):
     chance = random.Random(drill.seed)
     with Clients(cluster.peer_urls, drill.seed) as clients:
         for _ in drill.repeat():
-            strike(drill, cluster, wall, chance)
-    wait_until(lambda: is_whole(cluster), 60, "a whole group")
+            inject_fault(drill, cluster, wall, chance)
+    wait_until(lambda: is_whole(cluster), 60, "all coordinators to be healthy voters")
     for key in clients.all_keys:
-        wait_until(lambda k=key: clients.do(cluster.peer_urls[0], k, "get"), 30, f"a last read of {key.name}")
+        wait_until(lambda k=key: clients.send(cluster.peer_urls[0], k, "get"), 30, f"a last read of {key.name}")
     wait_until(lambda: len({c.raft()["commit_index"] for c in cluster.coordinators}) == 1, 60, "equal commit indexes")
     judge(drill, clients)
-    drill.gate("different states", when_quiet(lambda: len(pictures(cluster)) - 1), 0, "", n=len(cluster.coordinators), is_exact=True)
+    drill.gate("diverging coordinator states", when_quiet(lambda: len(pictures(cluster)) - 1), 0, "", n=len(cluster.coordinators), is_exact=True)
 
 
 def run(drill):

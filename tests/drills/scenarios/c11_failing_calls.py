@@ -1,6 +1,10 @@
-"""D-C11: one call to the system fails, the first, the second and so on, while a coordinator starts, takes a worker in, deploys to it, writes snapshots and
-starts again: it goes on, or ends and says why; what it has acknowledged is there when it starts the next time, and runs. When memory is refused only the
-latter counts: libraries may crash then. With fewer repetitions than calls those that fail are spread over all of them."""
+"""D-C11: Make one system call or allocation fail in a coordinator, a different one in each repetition.
+
+The coordinator starts, registers a worker, deploys pipelines, writes snapshots and restarts. It must either continue or
+exit with an error message. Only a failed allocation may cause a crash, because libraries may not handle it. In every
+case, acknowledged writes must survive and their pipelines must run after the next start.
+
+If there are fewer repetitions than calls, the failures are spread evenly over the calls."""
 import random
 import shutil
 
@@ -8,7 +12,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.preload import failing_call
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-C11", "title": "Failing calls", "n": 1000, "quick": 10, "local_only": "it stands between the process and the system"}
+ABOUT = {"id": "D-C11", "title": "Failing system calls", "n": 1000, "quick": 10, "local_only": "uses a preloaded library to intercept system calls"}
 WRITES = 6
 KINDS = ("write", "sync", "open", "send", "allocate")
 SAYS_WHY = (" error ", "broken invariant", "perun: ")
@@ -19,7 +23,7 @@ def is_up(node):
 
 
 def write(node, number):
-    """(path, its content), if that was acknowledged."""
+    """Create a group or a connector. Return its path if the write was acknowledged, and a false value otherwise."""
     name = f"n{number}"
     connector = {"name": name, "connector_type": "console", "params": {}, "description": name}
     group = {"name": name, "pipelines": [{"name": "p", "source": f"stream A = B.where(x > {number})"}]}
@@ -36,26 +40,26 @@ def all_run(node):
 
 
 def run_failing(drill, node, numbers, where):
-    """From its start to its end; what was acknowledged."""
+    """Start the coordinator, send writes and stop it. Return the paths of the acknowledged writes."""
     since = len(node.process.lines) if node.process else 0
     node.start(wait=False)
-    wait_until(lambda: is_up(node), 30, f"{where}: the coordinator to be ready, or to have ended")
-    wait_until(lambda: not node.process.is_alive() or node.cluster.worker_states() == {"w1": "ready"}, 30, f"{where}: its worker")
+    wait_until(lambda: is_up(node), 30, f"{where}: the coordinator to become ready or exit")
+    wait_until(lambda: not node.process.is_alive() or node.cluster.worker_states() == {"w1": "ready"}, 30, f"{where}: the worker to become ready")
     written = [path for path in (write(node, n) for n in numbers if node.process.is_alive()) if path]
     wait_until(lambda: not node.process.is_alive() or all_run(node), 30, f"{where}: the pipelines to run")
     code = node.process.terminate()
-    node.process.stop()                  # its last words have been read then
+    node.process.stop()  # stop() also waits until all log output has been read.
     said = node.process.lines[since:]
     is_silent = code != 0 and (code != 1 or not any(word in line for line in said for word in SAYS_WHY))
     if not where.startswith("allocate"):
-        drill.gates_of("crashes and silent ends", is_silent and drill.note(f"{where}: exit code {code}; {said[-3:]}") is None)
+        drill.gates_of("crashes and exits without an error message", is_silent and drill.note(f"{where}: exit code {code}; {said[-3:]}") is None)
     if any("a call fails" in line for line in said):
         drill.prove("failed call", True)
     return written
 
 
 def try_call(drill, cluster, kind, at):
-    """From an empty folder on."""
+    """Run the scenario on an empty data directory, failing call number `at` of this kind (0 fails no call)."""
     node, worker, where = cluster.coordinators[0], cluster.workers[0], f"{kind} {at}"
     cluster.env = None
     worker.start()
@@ -63,7 +67,7 @@ def try_call(drill, cluster, kind, at):
     written = run_failing(drill, node, range(WRITES), where) + run_failing(drill, node, range(WRITES, 2 * WRITES), where + ", second start")
     cluster.env = None
     node.start(wait=False)
-    wait_until(lambda: is_up(node) and node.process.is_alive(), 30, f"{where}: a start afterwards")
+    wait_until(lambda: is_up(node) and node.process.is_alive(), 30, f"{where}: the coordinator to restart without faults")
     lost = [path for path in written if node.api.get(path).status != 200]
     drill.gates_of("acknowledged writes lost", lost and drill.note(f"{where}: {lost}") is None)
     wait_until(lambda: all_run(node), 30, f"{where}: the pipelines to run afterwards")
@@ -83,7 +87,7 @@ def run(drill):
     cluster = Cluster(coordinators=1, workers=1, broker=False, coordinator_flags=["--raft-snapshot-entries", "4"])
     try:
         calls = {kind: count_calls(drill, cluster, kind) for kind in KINDS}
-        drill.note(f"calls from a start to the end: {calls}")
+        drill.note(f"calls per coordinator run: {calls}")
         rounds, offset = -(-drill.n // len(KINDS)), random.Random(drill.seed).random()
         for number in drill.repeat():
             round_, kind = divmod(number - 1, len(KINDS))

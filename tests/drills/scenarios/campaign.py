@@ -1,4 +1,4 @@
-"""The campaign: many random worker kills under load in one run, each event counted; first the same load without a fault, as a control."""
+"""Kill many random workers under load and account for every event. A fault-free baseline runs first."""
 from tests.drills.rig import Rig
 
 ABOUT = {"id": "campaign", "title": "Worker kill campaign", "n": 200, "quick": 0}
@@ -7,12 +7,12 @@ CONTROL_S = 5.0
 
 
 def control(drill, rig):
-    """The no-op fault: what the meter and the machine do by themselves."""
+    """Run the load without faults to measure the noise from the load generator and the machine."""
     begin = rig.fault("none", [])
     rig.load.wait_some(CONTROL_S)
     end = rig.load.sent_times[-1]
-    drill.figure("control: longest silence of a pipeline", max(rig.load.largest_gap_ms(t, begin, end) for t in range(rig.load.topics)), "ms")
-    drill.gate("control: doubled or lost", len(rig.load.compare()["doubled"]), 0, "events", n=len(rig.load.sent_times), is_exact=True)
+    drill.figure("baseline: longest output gap", max(rig.load.largest_gap_ms(t, begin, end) for t in range(rig.load.topics)), "ms")
+    drill.gate("baseline: duplicates", len(rig.load.compare()["doubled"]), 0, "events", n=len(rig.load.sent_times), is_exact=True)
     rig.faults.clear()
 
 
@@ -31,7 +31,7 @@ def run(drill):
             rig.load.wait_sent(before + number * EVENTS_PER_KILL, 30)
         result = rig.settle()
         rig.check_after()
-    drill.gate("doubled per kill, mean", len(result["doubled"]) / drill.n, 1, "events", n=drill.n, is_exact=True)
+    drill.gate("duplicates per kill, mean", len(result["doubled"]) / drill.n, 1, "events", n=drill.n, is_exact=True)
     drill.gate("events published", result["published"], drill.n * EVENTS_PER_KILL, "events", n=1, is_exact=True, is_minimum=True)
     drill.gate_samples("elsewhere_ms", p50=15, p99=100)
     drill.figure_samples("worker_rss_mib", "MiB")

@@ -1,27 +1,27 @@
-"""Chaos: for a while, one random failure of the other scenarios after another, under one load and one ledger; the cluster is whole after each."""
+"""Inject faults from the other scenarios in random order under continuous load. The cluster must recover from each."""
 import time
 
 from tests.drills.rig import INFLIGHT, Rig
-from tests.drills.scenarios import (b01_orderly_broker_restart, c01_leader_crash, c02_random_node_crash, c04_paused_leader, c09_cascade,
-                                    l01_sustained_load, n02_leader_cut_from_peers, n07_slow_network, w02_crash_under_load, w05_zombie_returns)
+from tests.drills.scenarios import (b01_graceful_broker_restart, c01_leader_crash, c02_random_node_crash, c04_paused_leader, c09_cascade,
+                                    l01_sustained_load, n02_leader_partitioned, n07_slow_network, w02_crash_under_load, w05_zombie_returns)
 
 ABOUT = {"id": "chaos", "title": "Chaos", "n": 1, "quick": 0}
 FAILURES = {"random-node": c02_random_node_crash, "leader": c01_leader_crash, "worker": w02_crash_under_load, "cascading": c09_cascade,
-            "partition": n02_leader_cut_from_peers, "delay": n07_slow_network, "pause": w05_zombie_returns, "pause-leader": c04_paused_leader,
-            "broker-restart": b01_orderly_broker_restart, "sustained-load": l01_sustained_load}
+            "partition": n02_leader_partitioned, "delay": n07_slow_network, "pause": w05_zombie_returns, "pause-leader": c04_paused_leader,
+            "broker-restart": b01_graceful_broker_restart, "sustained-load": l01_sustained_load}
 DURATION_S = 60.0
 
 
 def possible(drill):
-    """The failures that can be done here, or the ones asked for."""
+    """Return the faults selected with --only, or else all faults that the runner supports."""
     names = [n for n, scenario in FAILURES.items() if drill.runner.can_cut() or not scenario.ABOUT.get("namespace")]
     missing = [n for n in drill.only if n not in names]
-    assert not missing, f"no failure {missing} here; there are {', '.join(names)}"
+    assert not missing, f"faults {missing} are not available; choose from {', '.join(names)}"
     return drill.only or names
 
 
 def health(rig):
-    """One line: who leads, who is ready, what runs, what came through so far."""
+    """Return a one-line summary of the leader, workers, pipelines and event counts."""
     leader = rig.cluster.wait_leader()
     ready = sum(status == "ready" for status in rig.cluster.worker_states().values())
     running = sum(status == "Running" for _, status in rig.cluster.placements().values())
@@ -31,7 +31,7 @@ def health(rig):
 
 
 def failures(rig, names):
-    """Each once in random order, then again."""
+    """Yield the fault names indefinitely, in a new random order for each round."""
     while True:
         yield from rig.random.sample(names, len(names))
 
@@ -44,16 +44,16 @@ def run(drill):
         for name in failures(rig, names):
             began = time.monotonic()
             try:
-                FAILURES[name].strike(drill, rig)
+                FAILURES[name].inject_fault(drill, rig)
             except Exception as problem:
                 drill.log(f"{name}: {type(problem).__name__}: {problem}")
                 raise
             drill.log(f"{name:<15}{time.monotonic() - began:6.1f} s  {health(rig)}")
-            drill.sample(f"whole again after {name}, ms", (time.monotonic() - began) * 1000)
+            drill.sample(f"recovery time in ms after {name}", (time.monotonic() - began) * 1000)
             if time.monotonic() > deadline:
                 break
         result = rig.settle(doubled_mean_max=INFLIGHT)
         rig.check_after()
-        drill.log(f"expected {result['expected']}, received {result['received']}, lost {len(result['lost'])}, doubled {len(result['doubled'])}")
+        drill.log(f"expected {result['expected']}, received {result['received']}, lost {len(result['lost'])}, duplicates {len(result['doubled'])}")
     for name, values in drill.samples.items():
         drill.figure(f"{name}, worst of {len(values)}", max(values), "")

@@ -1,11 +1,13 @@
-"""D-L01: full load and no fault: the control of all the others. Nobody leads anew, nothing moves, memory and descriptors stay."""
+"""D-L01: Run at full load without faults, as a baseline for the other drills.
+
+The leader must not change, no pipeline may move and no descriptors may leak. Memory use is reported."""
 from tests.drills.rig import Rig
 
 ABOUT = {"id": "D-L01", "title": "Sustained load", "n": 60, "quick": 0}
 PERIOD_S = 2.0
 
 
-def strike(drill, rig):
+def inject_fault(drill, rig):
     leader, before = rig.cluster.wait_leader(), rig.owners()
     begin = rig.fault("none", [])
     rig.load.wait_some(PERIOD_S)
@@ -20,7 +22,7 @@ def strike(drill, rig):
 def run(drill):
     with Rig(drill) as rig:
         for _ in drill.repeat():
-            strike(drill, rig)
+            inject_fault(drill, rig)
         rig.settle(doubled_max=0, doubled_mean_max=0)
         rig.check_after()
     drill.gate("leader changes", sum(drill.samples.pop("leader_changes")), 0, "", n=drill.n)

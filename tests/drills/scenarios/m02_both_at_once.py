@@ -1,25 +1,28 @@
-"""D-M02: who runs a pipeline and who follows it die at once. What it remembered is lost, once, and said; results begin anew with whole windows."""
+"""D-M02: Kill the primary and the standby at the same time.
+
+The state must be reset exactly once and the loss must be reported. Later results must come from complete windows."""
 from tests.drills.remembering import TOTALS, WINDOW, Remembering
 from tests.drills.rig import HANG_S, INFLIGHT
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-M02", "title": "Owner and standby die at once", "n": 50, "quick": 1, "is_patient": True, "local_only": "it finds who follows whom by their processes"}
+ABOUT = {"id": "D-M02", "title": "Primary and standby crash together", "n": 50, "quick": 1, "relaxed_timeouts": True, "local_only": "needs direct access to the primary and standby processes"}
 
 
 def result_of(first, total):
-    """last, sum and total of the window that begins there."""
+    """Return the expected (last, sum, total) of the window that starts at `first`."""
     return first + WINDOW - 1, sum(range(first, first + WINDOW)), total
 
 
-def strike(load):
+def inject_fault(load):
     victims, lost = load.pair(), len(load.cluster.events_of("state_lost"))
-    for victim in victims:               # else the second may take over, and get a standby of its own, between the two kills
+    # Freeze both workers first, or the standby could take over and replicate its state between the two kills.
+    for victim in victims:
         victim.process.freeze()
     for victim in victims:
         victim.process.child.kill()
     for victim in victims:
         load.drill.prove("SIGKILL", victim.process.wait() == -9)
-    wait_until(lambda: len(load.cluster.events_of("state_lost")) > lost, HANG_S, "the loss to be said")
+    wait_until(lambda: len(load.cluster.events_of("state_lost")) > lost, HANG_S, "the state_lost event")
     load.pause()
     for victim in victims:
         victim.start()
@@ -31,7 +34,7 @@ def run(drill):
         for _ in drill.repeat():
             load.pause()
             load.wait_in_sync()
-            strike(load)
+            inject_fault(load)
         lost = load.cluster.events_of("state_lost")
         load.finish()
         came = load.totals()
@@ -44,8 +47,8 @@ def run(drill):
         again += max(0, next_first - first)
         wrong += (first != next_first and not is_first) or (last, numbers, so_far) != result_of(first, total)
         next_first = last + 1
-    drill.gate("states lost beside one for both", abs(len(lost) - drill.n), 0, "", is_exact=True, n=drill.n)
+    drill.gate("missing or extra state_lost events", abs(len(lost) - drill.n), 0, "", is_exact=True, n=drill.n)
     drill.gate("wrong results", wrong, 0, "", is_exact=True, n=len(came))
-    drill.gate("totals that begin anew beside one for both", abs(begins - 1 - drill.n), 0, "", is_exact=True, n=drill.n)
-    drill.gate("inputs in no result", missing, drill.n * (WINDOW - 1), "", is_exact=True, n=load.source.sent)
-    drill.gate("inputs in two results, whose acknowledgement died with the owner", again, drill.n * INFLIGHT, "", is_exact=True, n=load.source.sent)
+    drill.gate("missing or extra resets of the total", abs(begins - 1 - drill.n), 0, "", is_exact=True, n=drill.n)
+    drill.gate("inputs missing from the results", missing, drill.n * (WINDOW - 1), "", is_exact=True, n=load.source.sent)
+    drill.gate("inputs counted twice after a lost ack", again, drill.n * INFLIGHT, "", is_exact=True, n=load.source.sent)

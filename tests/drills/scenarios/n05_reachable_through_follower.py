@@ -1,16 +1,18 @@
-"""D-N05: a worker is reachable only through a follower, and nobody reaches its own port: commands travel over the socket it has dialled."""
+"""D-N05: Partition a worker from the leader and block the worker's own port.
+
+Deployments must still succeed, because commands use the connection that the worker opened to a follower."""
 import time
 
 from tests.drills.rig import Rig, filter_program
 
-ABOUT = {"id": "D-N05", "title": "Worker reachable through a follower only", "n": 30, "quick": 3, "namespace": True, "is_patient": True}
+ABOUT = {"id": "D-N05", "title": "Worker reachable through a follower only", "n": 30, "quick": 3, "namespace": True, "relaxed_timeouts": True}
 
 
 def run(drill):
     with Rig(drill, is_walled=True) as rig:
         leader = rig.cluster.wait_leader()
         worker = next(w for w in rig.cluster.workers if w.home is not leader)
-        begin = rig.cut([worker], [leader], "cut from leader")
+        begin = rig.cut([worker], [leader], "partition from the leader")
         rig.wall.cut_server(worker)
         failed = 0
         for number in drill.repeat():
@@ -20,11 +22,11 @@ def run(drill):
             drill.sample("deploy_ms", (time.monotonic() - began) * 1000)
             failed += answer.status != 201 or answer.json["status"] != "running" or answer.json["placements"][0]["worker_id"] != worker.id
         answer = leader.api.post("pipeline-groups/via1/inject", {"event_type": "SensorReading", "fields": {"temperature": 60.0}})
-        drill.figure("status of an injection meanwhile", answer.status, "")
+        drill.figure("HTTP status of an event injection", answer.status, "")
         lost = rig.lines().all("worker_lost", begin)
-        rig.heal("cut")
+        rig.heal("partition")
         rig.settle(doubled_max=0, doubled_mean_max=0)
         rig.check_after()
-    drill.gate("deploys that failed", failed, 0, "", n=drill.n, is_exact=True)
+    drill.gate("failed deployments", failed, 0, "", n=drill.n, is_exact=True)
     drill.gate("workers declared lost", len(lost), 0, "", is_exact=True)
     drill.gate_samples("deploy_ms", max=500)

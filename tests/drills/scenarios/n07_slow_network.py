@@ -1,8 +1,10 @@
-"""D-N07: every packet between coordinators takes 50 +- 20 ms longer: writes are slower, nobody stands for election, the data path does not notice."""
+"""D-N07: Delay every packet between coordinators by 30 to 70 ms.
+
+Writes become slower, but there must be no election and no lost or duplicated event."""
 from tests.drills.rig import Rig
 from tests.harness.writer import Writer
 
-ABOUT = {"id": "D-N07", "title": "Slow network between coordinators", "n": 10, "quick": 1, "namespace": True, "is_patient": True}
+ABOUT = {"id": "D-N07", "title": "Slow network between coordinators", "n": 10, "quick": 1, "namespace": True, "relaxed_timeouts": True}
 DELAY_MS, JITTER_MS = 50, 20
 SLOW_S = 3.0
 
@@ -11,7 +13,7 @@ def term(rig):
     return rig.cluster.wait_leader().raft()["term"]
 
 
-def strike(drill, rig):
+def inject_fault(drill, rig):
     before = term(rig)
     rig.delay(DELAY_MS, JITTER_MS, "delay")
     with Writer(rig.cluster.coordinators) as writer:
@@ -29,7 +31,7 @@ def run(drill):
     with Rig(drill, is_walled=True) as rig:
         for _ in drill.repeat():
             rig.pause()
-            strike(drill, rig)
+            inject_fault(drill, rig)
         rig.settle(doubled_max=0, doubled_mean_max=0)
         rig.check_after()
     drill.gate("elections", sum(drill.samples.pop("elections")), 0, "", n=drill.n)

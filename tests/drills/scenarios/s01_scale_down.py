@@ -1,9 +1,9 @@
-"""D-S01: four workers become two under load, by draining: spread evenly, nothing lost or repeated."""
+"""D-S01: Drain two of four workers under load. Pipelines must spread evenly, without losses or duplicates."""
 import time
 
 from tests.drills.rig import Rig
 
-ABOUT = {"id": "D-S01", "title": "Scale down 4 to 2 under load", "n": 10, "quick": 1, "is_patient": True}
+ABOUT = {"id": "D-S01", "title": "Scale down 4 to 2 under load", "n": 10, "quick": 1, "relaxed_timeouts": True}
 PIPELINES = 8
 
 
@@ -24,7 +24,7 @@ def run(drill):
                 answer = api.post(f"workers/{worker.id}/drain?wait=9", {"timeout_secs": 30})
                 drill.sample("drain_ms", (time.monotonic_ns() - moment) / 1e6)
                 drill.prove("drain", answer.status == 200 and answer.json["pipelines_migrated"] == len(topics))
-            drill.gates_of("uneven after scaling down", spread(rig, staying) > 1)
+            drill.gates_of("uneven placements after scaling down", spread(rig, staying) > 1)
             rig.load.wait_some(0.3)
             for worker in leaving:
                 assert api.post(f"workers/{worker.id}/undrain").status == 200

@@ -1,10 +1,10 @@
-"""D-S02: two workers become five under load: rebalancing spreads evenly, with no more moves than needed."""
+"""D-S02: Scale from two to five workers under load. Rebalancing must even out the load with the fewest migrations."""
 import time
 
 from tests.drills.rig import HANG_S, Rig
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-S02", "title": "Scale up 2 to 5 under load", "n": 10, "quick": 1, "is_patient": True}
+ABOUT = {"id": "D-S02", "title": "Scale up 2 to 5 under load", "n": 10, "quick": 1, "relaxed_timeouts": True}
 PIPELINES = 10
 SPREAD_MS_MAX = 10000
 
@@ -15,12 +15,14 @@ def spread(rig):
 
 
 def runs_on(rig, workers):
-    """Everything runs, and on these alone: what was killed just now is still said to run where it was."""
+    """Return True if all pipelines run on exactly these workers. The status alone is not enough, because it stays
+    Running for a moment after a kill."""
     return rig.all_running() and set(rig.owners().values()) == {w.id for w in workers}
 
 
 def are_stable(rig, workers):
-    """Killed in each repetition they count as flapping until they have been connected for a while: nothing is placed there before."""
+    """Return True if none of these workers is flapping. Repeated kills mark a worker as flapping, which excludes it
+    from placement for a while."""
     return not any(rig.cluster.api().get(f"workers/{w.id}").json["flapping"] for w in workers)
 
 
@@ -39,7 +41,7 @@ def run(drill):
             moment = rig.fault("rebalance", list(range(PIPELINES)))
             answer = rig.cluster.api().post("rebalance")
             drill.prove("rebalance", answer.status == 200)
-            drill.gates_of("more moves than needed", answer.json["migrations_started"] > needed)
+            drill.gates_of("rebalances with unnecessary migrations", answer.json["migrations_started"] > needed)
             wait_until(lambda: spread(rig) <= 1 and rig.all_running(), HANG_S, "an even spread")
             drill.sample("even_ms", (time.monotonic_ns() - moment) / 1e6)
             rig.wait_settled()

@@ -1,17 +1,19 @@
-"""D-S03: 1,000 pipelines on four workers, one is killed: its 250 run elsewhere soon, writes stay quick, the other 750 do not notice."""
+"""D-S03: Run 1,000 pipelines on four workers and kill one worker.
+
+Its pipelines must fail over promptly, writes must stay fast, and the other pipelines must be unaffected."""
 import threading
 import time
 
 from tests.drills.rig import Rig
 
-ABOUT = {"id": "D-S03", "title": "Crowd", "n": 3, "quick": 0}
+ABOUT = {"id": "D-S03", "title": "Failover with 1,000 pipelines", "n": 3, "quick": 0}
 PIPELINES = 1000
 RUNNING_MS_MAX = 3000
 WRITE_MS_P99_MAX = 200
 
 
 def write_probes(drill, rig, is_over):
-    """Replicated writes while the crowd moves."""
+    """Measure the latency of replicated writes during the failover."""
     api = rig.cluster.coordinators[-1].api
     number = 0
     while not is_over.wait(0.02):
@@ -49,4 +51,4 @@ def run(drill):
         rig.check_after()
     drill.gate_samples("all_running_ms", max=RUNNING_MS_MAX)
     drill.gate_samples("write_ms", p99=WRITE_MS_P99_MAX)
-    drill.gate("share of their due, untouched pipelines", received / max(1, due), 0.95, "", n=due, is_minimum=True)
+    drill.gate("relative throughput of unaffected pipelines", received / max(1, due), 0.95, "", n=due, is_minimum=True)

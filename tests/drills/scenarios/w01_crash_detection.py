@@ -1,8 +1,8 @@
-"""D-W01: a random worker is killed; the loss is decided at once, and exactly once."""
+"""D-W01: Kill a random worker. The loss must be committed immediately and exactly once."""
 from tests.drills.rig import HANG_S, Rig
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-W01", "title": "Crash detection", "n": 300, "quick": 8, "is_patient": True}
+ABOUT = {"id": "D-W01", "title": "Crash detection", "n": 300, "quick": 8, "relaxed_timeouts": True}
 
 
 def sockets(cluster):
@@ -18,14 +18,15 @@ def run(drill):
             before = sockets(rig.cluster)
             moment, _ = rig.kill_worker(victim)
             lost = rig.wait_said("worker_lost", moment, worker=victim.id)
-            wait_until(lambda: sockets(rig.cluster) == before - 1, HANG_S, "the gauge of worker sockets to fall by one")
+            wait_until(lambda: sockets(rig.cluster) == before - 1, HANG_S, "ws_connections to decrease by one")
             gauge_off += sockets(rig.cluster) != before - 1
-            drill.sample("marked_ms", max(0.0, (lost.ns - moment) / 1e6))
+            drill.sample("detection_ms", max(0.0, (lost.ns - moment) / 1e6))
             victim.start()
             rig.wait_whole()
-            events_off += len({said.fields["index"] for said in rig.lines().all("worker_lost", moment)}) - 1      # a new leader may say the same entry again
+            # Count distinct log indexes, because a new leader may log the same entry again.
+            events_off += len({said.fields["index"] for said in rig.lines().all("worker_lost", moment)}) - 1
         rig.settle()
         rig.check_after()
-    drill.gate_samples("marked_ms", p99=20)
-    drill.gate("kills with another number of events than one", events_off, 0, "", n=drill.n, is_exact=True)
-    drill.gate("kills with a wrong gauge", gauge_off, 0, "", n=drill.n, is_exact=True)
+    drill.gate_samples("detection_ms", p99=20)
+    drill.gate("extra worker_lost events", events_off, 0, "", n=drill.n, is_exact=True)
+    drill.gate("kills with a wrong ws_connections count", gauge_off, 0, "", n=drill.n, is_exact=True)

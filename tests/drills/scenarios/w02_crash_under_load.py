@@ -1,16 +1,16 @@
-"""D-W02: a random loaded worker is killed; its pipelines run on survivors, nothing is lost, order per source is kept."""
+"""D-W02: Kill a random worker under load. Its pipelines must fail over without losing or reordering events."""
 from tests.drills.rig import Rig
 
-ABOUT = {"id": "D-W02", "title": "Worker crash under load", "n": 300, "quick": 10, "is_patient": True}
+ABOUT = {"id": "D-W02", "title": "Worker crash under load", "n": 300, "quick": 10, "relaxed_timeouts": True}
 WINDOW_NS = 300_000_000
 
 
-def strike(drill, rig):
-    """Returns the moment and the topics that it hit."""
+def inject_fault(drill, rig):
+    """Kill and restart one worker. Return the time of the kill and the affected topics."""
     victim = rig.loaded_worker()
     rss = victim.process.rss_bytes() / 2**20
     moment, topics = rig.kill(victim)
-    if topics:                           # on a busy machine it may have been given up, and they moved, since it was chosen
+    if topics:  # On a busy machine, the worker may have timed out and lost its pipelines since it was chosen.
         drill.sample("elsewhere_ms", rig.measure_failover(moment, victim, topics))
     drill.sample("worker_rss_mib", rss)
     victim.start()
@@ -23,11 +23,11 @@ def run(drill):
         windows = []
         for _ in drill.repeat():
             rig.pause()
-            moment, topics = strike(drill, rig)
+            moment, topics = inject_fault(drill, rig)
             windows.append((moment, [t for t in range(rig.load.topics) if t not in topics]))
         received, due = map(sum, zip(*(rig.load.share_within(others, at, at + WINDOW_NS) for at, others in windows)))
         rig.settle()
         rig.check_after()
     drill.gate_samples("elsewhere_ms", p99=250)
     drill.figure_samples("worker_rss_mib", "MiB")
-    drill.gate("bystander share of its due", received / max(1, due), 0.95, "", n=due, is_minimum=True)
+    drill.gate("relative throughput of unaffected pipelines", received / max(1, due), 0.95, "", n=due, is_minimum=True)

@@ -1,14 +1,16 @@
-"""D-W03: a worker leaves in order, in turn by drain and by SIGTERM: nothing is lost or repeated, and no pipeline is silent for long."""
+"""D-W03: Shut workers down gracefully, alternating between a drain and SIGTERM.
+
+No event may be lost or duplicated, and output gaps must be short."""
 import signal
 import time
 
 from tests.drills.rig import HANG_S, Rig
 
-ABOUT = {"id": "D-W03", "title": "Orderly drain", "n": 100, "quick": 5, "is_patient": True}
+ABOUT = {"id": "D-W03", "title": "Drain and graceful shutdown", "n": 100, "quick": 5, "relaxed_timeouts": True}
 
 
 def drain(drill, rig, victim, topics):
-    """POST drain, then the end of the process, then back."""
+    """Drain the worker through the API and then stop it. Return the start time."""
     moment = rig.fault("drain", topics)
     answer = rig.cluster.api().post(f"workers/{victim.id}/drain?wait=9", {"timeout_secs": 30})
     assert answer.status == 200 and answer.json["status"] == "drained", answer
@@ -23,7 +25,7 @@ def undrain(rig, victim):
 
 
 def stop(drill, rig, victim, topics):
-    """SIGTERM to a working worker."""
+    """Send SIGTERM to a worker that is running pipelines. Return the start time."""
     moment = rig.fault("SIGTERM", topics)
     victim.process.signal(signal.SIGTERM)
     code = victim.process.wait(HANG_S)

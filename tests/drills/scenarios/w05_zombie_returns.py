@@ -1,25 +1,26 @@
-"""D-W05: a worker is frozen for 0.2 to 30 s across the takeover and thawed: what wakes up emits nothing any more and comes back clean.
+"""D-W05: Freeze a worker for 0.2 to 30 s and resume it. If its pipelines were taken over, it must stop publishing.
 
-The ledger shows the outputs of a zombie as repetitions or as disorder: at its freezing it holds inputs that the new owner has since handled."""
+The resumed (zombie) worker still holds inputs that the new worker has processed. Any output from it therefore appears
+in the ledger as a duplicate or out of order."""
 import math
 
 from tests.drills.rig import HANG_S, Rig
 from tests.harness.process import WaitTimeout, wait_until
 
-ABOUT = {"id": "D-W05", "title": "Zombie returns", "n": 200, "quick": 2, "is_patient": True}
+ABOUT = {"id": "D-W05", "title": "Frozen worker resumes after failover", "n": 200, "quick": 2, "relaxed_timeouts": True}
 FREEZE_S = (0.2, 30.0)
 QUICK_FREEZE_S = (0.2, 2.5)
 SILENT_MS = 50
 
 
 def freeze_s(drill, rig):
-    """Mostly around the takeover: the exponent favours short freezes, as long ones differ in nothing but time."""
+    """Return a log-uniform freeze duration of at most 4 s. Longer freezes take more time but test nothing new."""
     low, high = QUICK_FREEZE_S if drill.is_quick else FREEZE_S
     return math.exp(rig.random.uniform(math.log(low), math.log(min(high, 4.0))))
 
 
-def strike(drill, rig, seconds=None):
-    """Returns whether its work was taken over meanwhile; it was if `seconds` are given."""
+def inject_fault(drill, rig, seconds=None):
+    """Freeze and resume a worker. Return True if it was declared lost, which is guaranteed if `seconds` is given."""
     victim = rig.loaded_worker()
     moment, topics = rig.freeze(victim)
     rig.load.wait_some(seconds or freeze_s(drill, rig))
@@ -39,7 +40,7 @@ def run(drill):
     with Rig(drill) as rig:
         for number in drill.repeat():
             rig.pause()
-            takeovers += strike(drill, rig, longest if number == 2 else None)
+            takeovers += inject_fault(drill, rig, longest if number == 2 else None)
         result = rig.settle()
         rig.check_after()
     assert result["received"] > 0
@@ -49,13 +50,13 @@ def run(drill):
 
 
 def measure_zombie(drill, rig, victim, topics, thawed):
-    """ms from the thaw until the last of its old instances says that it is fenced, stopped or no longer connected."""
+    """Record how long the resumed worker's old pipelines take to leave the running state. Return False on timeout."""
     def ended():
         said = [s for s in rig.lines().all("pipeline_state", thawed) if s.process == victim.id and s.fields.get("state") != "running"]
         firsts = [next((s for s in said if s.fields["pipeline"] == rig.names[topic]), None) for topic in topics]
         return None not in firsts and firsts
     try:
-        ends = wait_until(ended, HANG_S, "the last words of the zombie's pipelines")
+        ends = wait_until(ended, HANG_S, "the resumed worker's old pipelines to stop")
     except WaitTimeout:
         return False
     drill.sample("zombie_silent_ms", max(0.0, (max(e.ns for e in ends) - thawed) / 1e6))

@@ -1,13 +1,14 @@
-"""D-W06: a second process is started with an id in use: it stays outside, and takes over when the first one has died.
+"""D-W06: Start a second worker with an id that is in use.
 
-The contract of the control protocol: the first one keeps the id while it lives; the second is told who has it and goes on trying."""
+The first process must keep the id while it is alive. The second process must log the conflict, keep retrying, and
+register after the first process is killed."""
 import time
 
 from tests.drills.rig import HANG_S, Rig
 from tests.harness.cluster import Worker
 
 ABOUT = {"id": "D-W06", "title": "Two workers, one id", "n": 20, "quick": 2,
-         "is_patient": True, "local_only": "needs a second process with one id"}
+         "relaxed_timeouts": True, "local_only": "needs a second process with the same worker id"}
 
 
 def run(drill):
@@ -17,9 +18,9 @@ def run(drill):
             first, owners = rig.loaded_worker(), rig.owners()
             second = Worker(rig.cluster, first.id, first.home, first.flags)
             second.start()
-            second.process.wait_line(f"is in use by the process at {first.url}", HANG_S)
+            second.process.wait_line(f"is in use by a running process at {first.url}", HANG_S)
             drill.prove("second process", first.process.is_alive())
-            drill.gates_of("second processes that got work while the first one lived", rig.owners() != owners or "identified via" in "".join(second.process.lines))
+            drill.gates_of("duplicate workers accepted while the original was alive", rig.owners() != owners or "identified via" in "".join(second.process.lines))
             moment, topics = rig.kill(first)
             second.process.wait_line("identified via WebSocket", HANG_S)
             drill.sample("taken_over_ms", (time.monotonic_ns() - moment) / 1e6)

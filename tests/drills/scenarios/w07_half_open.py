@@ -1,5 +1,7 @@
-"""D-W07: all packets between a worker and the coordinators vanish, without FIN or RST: both sides notice and free what they held.
-Then a peer that goes on talking but stops reading: it is closed by us, and little is held for it until then."""
+"""D-W07: Drop all packets between a worker and the coordinators, without FIN or RST.
+
+Both sides must detect the failure and release the connection. The drill also connects a worker that sends but never
+reads. The coordinator must buffer only a bounded amount for that worker and then disconnect it."""
 import threading
 import time
 
@@ -7,7 +9,7 @@ from tests.drills.deaf_worker import DeafWorker
 from tests.drills.rig import HANG_S, Rig
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-W07", "title": "Half-open TCP", "n": 20, "quick": 1, "namespace": True, "is_patient": True}
+ABOUT = {"id": "D-W07", "title": "Half-open TCP", "n": 20, "quick": 1, "namespace": True, "relaxed_timeouts": True}
 NOTICED_MS_MAX = 1500
 HELD_BYTES_MAX = 256 << 10
 SOURCE_BYTES = 60 << 10
@@ -25,26 +27,27 @@ def cut(drill, rig):
     victim = rig.loaded_worker()
     topics = rig.topics_of(victim.id)
     held = {ends for ends in rig.wall.connections_of(victim) if ends[1] in ports}
-    moment = rig.cut([victim], rig.cluster.coordinators, "cut from coordinators")
+    moment = rig.cut([victim], rig.cluster.coordinators, "partition from the coordinators")
     drill.sample("elsewhere_ms", rig.measure_failover(moment, victim, topics, still_delivers=True))
     coordinator = rig.wait_said("worker_disconnected", moment, worker=victim.id)
-    worker = wait_until(lambda: noticed_by(rig, moment, victim), HANG_S, "the worker to notice")
+    worker = wait_until(lambda: noticed_by(rig, moment, victim), HANG_S, "the worker to detect the disconnect")
     drill.sample("noticed_by_coordinator_ms", (coordinator.ns - moment) / 1e6)
     drill.sample("noticed_by_worker_ms", (worker.ns - moment) / 1e6)
     noticed = time.monotonic_ns()
-    wait_until(lambda: not held & rig.wall.connections_of(victim), HANG_S, "no connection from before the cut to be left")
+    wait_until(lambda: not held & rig.wall.connections_of(victim), HANG_S, "the connections from before the partition to close")
     drill.sample("connections_gone_ms", (time.monotonic_ns() - noticed) / 1e6)
-    rig.heal("cut")
+    rig.heal("partition")
     rig.wait_whole()
 
 
 def fill(rig, label):
-    """More orders than its window and the buffers on the way take, all for the worker with this label."""
+    """Assign enough large programs to the worker with this label to fill its TCP window and socket buffers."""
     padding = "# " + "x" * SOURCE_BYTES + "\n"
     for number in range(GROUPS):
         spec = {"name": f"{label}-{number}", "pipelines": [{"name": "p", "source": padding + 'stream A = B.from(mq, topic: "none")\n',
                                                             "worker_selector": {"zone": label}}]}
-        answer = rig.cluster.api().put(f"pipeline-groups/{label}-{number}?wait=0", spec)         # stored, too, if that worker is given up by now
+        # PUT stores the group even if the worker has already been declared lost.
+        answer = rig.cluster.api().put(f"pipeline-groups/{label}-{number}?wait=0", spec)
         assert answer.status == 201, answer
 
 
@@ -53,16 +56,16 @@ def zero_window(drill, rig, number):
     worker = DeafWorker(rig.random.choice(rig.cluster.coordinators), label, label)
     begin = time.monotonic_ns()
     threading.Thread(target=fill, args=(rig, label), daemon=True).start()
-    full = wait_until(lambda: worker.sample() and worker.waiting_bytes[-1] > 0 and time.monotonic_ns(), HANG_S, "the window to close", every=0.005)
+    full = wait_until(lambda: worker.sample() and worker.waiting_bytes[-1] > 0 and time.monotonic_ns(), HANG_S, "the TCP window to close", every=0.005)
     drill.prove("zero window", full > begin)
     wait_until(lambda: not worker.sample() or worker.refused_ns, HANG_S, "the connection to be closed", every=0.02)
     said = rig.wait_said("worker_disconnected", begin, worker=label)
-    wait_until(lambda: worker.refused_ns, HANG_S, "the deaf worker to be refused")
+    wait_until(lambda: worker.refused_ns, HANG_S, "the non-reading worker's pings to fail")
     drill.sample("closed_after_window_ms", (said.ns - full) / 1e6)
     drill.sample("refused_after_window_ms", (worker.refused_ns - full) / 1e6)
-    drill.gate(f"bytes held in the kernel, peer {number}", max(worker.waiting_bytes), HELD_BYTES_MAX, "B", n=len(worker.waiting_bytes), is_exact=True)
+    drill.gate(f"bytes in the kernel send queue, peer {number}", max(worker.waiting_bytes), HELD_BYTES_MAX, "B", n=len(worker.waiting_bytes), is_exact=True)
     refused = time.monotonic_ns()
-    wait_until(lambda: not worker.is_held(), HANG_S, "no descriptor to be left")
+    wait_until(lambda: not worker.is_held(), HANG_S, "the coordinator to close the descriptor")
     drill.sample("descriptor_gone_ms", (time.monotonic_ns() - refused) / 1e6)
     worker.close()
     wait_until(lambda: len(rig.cluster.api().get("pipeline-groups?limit=100").json["pipeline_groups"]) == GROUPS + 1, HANG_S, "all groups to be stored")
@@ -75,7 +78,8 @@ def run(drill):
     with Rig(drill, is_walled=True) as rig:
         for number in drill.repeat():
             cut(drill, rig)
-            if drill.runner.name == "local":             # the peer and `ss` stand beside the coordinators
+            # The fake worker and `ss` must run in the coordinators' network namespace.
+            if drill.runner.name == "local":
                 zero_window(drill, rig, number)
         rig.settle()
         rig.check_after()

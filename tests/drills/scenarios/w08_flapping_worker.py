@@ -1,10 +1,12 @@
-"""D-W08: a worker is killed 300 ms after each start, for a minute: it gets no new pipelines until it is stable, others are not touched."""
+"""D-W08: Repeatedly kill a worker 300 ms after it registers.
+
+The worker must get no new pipelines until it is stable, and other workers must be unaffected."""
 import time
 
 from tests.drills.rig import HANG_S, Rig, filter_program
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-W08", "title": "Flapping worker", "n": 200, "quick": 8, "is_patient": True}
+ABOUT = {"id": "D-W08", "title": "Flapping worker", "n": 200, "quick": 8, "relaxed_timeouts": True}
 PERIOD_S = 0.3
 MOVES_MAX = 3
 NEWCOMERS = 8
@@ -20,14 +22,14 @@ def told(rig, kind):
 
 
 def newcomers(drill, rig, victim):
-    """What is deployed while it flaps goes elsewhere, and explain says why."""
+    """Check that new pipelines avoid the flapping worker and that /explain gives the reason."""
     spec = {"name": "newcomers", "pipelines": [{"name": f"n{n}", "source": filter_program(f"no/{n}", f"out-no/{n}")} for n in range(NEWCOMERS)]}
     explained = rig.cluster.api().post("explain", spec).json["placements"]
     reasons = {c["reason"] for p in explained for c in p["candidates"] if c["worker_id"] == victim.id}
     answer = rig.cluster.api().post("pipeline-groups", spec)
     there = [p["pipeline_name"] for p in answer.json["placements"] if p["worker_id"] == victim.id]
     drill.gate("new pipelines on the flapping worker", len(there), 0, "", n=NEWCOMERS, is_exact=True)
-    drill.gate("candidates of explain with another reason than flapping", len(reasons - {"flapping", "unhealthy", "draining"}), 0, "",
+    drill.gate("unexpected /explain reasons for the flapping worker", len(reasons - {"flapping", "unhealthy", "draining"}), 0, "",
                n=len(explained), is_exact=True)
 
 
@@ -40,7 +42,8 @@ def run(drill):
         for number in drill.repeat():
             moment, _ = rig.kill_worker(victim)
             victim.start()
-            last = rig.wait_said("agent_registered", moment)             # only what was connected counts as lost
+            # A kill counts as a loss only if the worker had registered.
+            last = rig.wait_said("agent_registered", moment)
             rig.load.wait_some(PERIOD_S)
             if number == drill.n - 1:
                 drill.prove("flapping", is_flapping(rig, victim))
@@ -54,6 +57,6 @@ def run(drill):
         rig.settle()
         rig.check_after()
         drill.gate("other workers restarted", sum(w.process is not p or not p.is_alive() for w, p in zip(others, before)), 0, "", n=len(others), is_exact=True)
-    drill.gate("moves of the most moved pipeline", max(moves.values()), MOVES_MAX, "", n=len(moves), is_exact=True)
-    drill.gate("earliest stable", min(drill.samples["stable_after_ms"]), STABLE_MS - 100, "ms", is_minimum=True)
+    drill.gate("migrations per pipeline, max", max(moves.values()), MOVES_MAX, "", n=len(moves), is_exact=True)
+    drill.gate("shortest time until stable", min(drill.samples["stable_after_ms"]), STABLE_MS - 100, "ms", is_minimum=True)
     drill.gate_samples("stable_after_ms", max=STABLE_MS + 2000)

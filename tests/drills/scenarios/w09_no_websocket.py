@@ -1,4 +1,6 @@
-"""D-W09: something on the way refuses the WebSocket upgrade: workers go on over REST, are found when they crash, and return when they can."""
+"""D-W09: Block WebSocket upgrades with a proxy.
+
+Workers must fall back to REST, crashes must still be detected, and workers must return to WebSocket afterwards."""
 import signal
 import time
 
@@ -7,7 +9,7 @@ from tests.drills.rig import HANG_S, Rig
 from tests.harness.process import wait_until
 
 ABOUT = {"id": "D-W09", "title": "WebSocket unavailable", "n": 20, "quick": 1,
-         "is_patient": True, "local_only": "its proxies stand before processes"}
+         "relaxed_timeouts": True, "local_only": "needs local proxies in front of the coordinators"}
 FLAGS = ["--heartbeat-interval", "1", "--heartbeat-timeout", "3"]
 USABLE_MS, FOUND_MS, RETURNED_MS = 2000, 4000, 5000
 
@@ -17,16 +19,16 @@ def transports(rig):
 
 
 def wait_transport(rig, worker_ids, transport, timeout=HANG_S):
-    wait_until(lambda: all(transports(rig).get(i) == transport for i in worker_ids), timeout, f"{worker_ids} by {transport}", every=0.005)
+    wait_until(lambda: all(transports(rig).get(i) == transport for i in worker_ids), timeout, f"{worker_ids} to connect over {transport}", every=0.005)
 
 
 def start_over_rest(drill, rig, victim):
-    """A worker that never gets a WebSocket is usable: it is given a pipeline and runs it."""
+    """Start a worker while upgrades are blocked, and measure the time until it is ready over REST."""
     begin = time.monotonic_ns()
     victim.start()
     wait_transport(rig, [victim.id], "rest")
     drill.sample("usable_ms", (time.monotonic_ns() - begin) / 1e6)
-    wait_until(lambda: 'perun_worker_connected{transport="rest"} 1' in victim.api.get("/metrics").body.decode(), HANG_S, "the label rest of the worker")
+    wait_until(lambda: 'perun_worker_connected{transport="rest"} 1' in victim.api.get("/metrics").body.decode(), HANG_S, "the worker's metrics to show the REST transport")
 
 
 def crash_over_rest(drill, rig, victim, topics):
@@ -35,7 +37,7 @@ def crash_over_rest(drill, rig, victim, topics):
     drill.prove("SIGKILL over REST", victim.process.child.returncode == -signal.SIGKILL)
     lost = rig.wait_said("worker_lost", moment, worker=victim.id)
     drill.sample("crash_found_ms", (lost.ns - moment) / 1e6)
-    drill.gates_of("losses by another cause than heartbeat_timeout", lost.fields.get("cause") != "heartbeat_timeout")
+    drill.gates_of("losses with a cause other than heartbeat_timeout", lost.fields.get("cause") != "heartbeat_timeout")
     rig.wait_running_elsewhere(moment, victim, topics)
 
 
@@ -52,7 +54,8 @@ def run(drill):
             wait_transport(rig, ids, "rest")
             drill.sample("all_by_rest_ms", (time.monotonic_ns() - began) / 1e6)
             rig.load.wait_after(range(rig.load.topics), time.monotonic_ns())
-            rig.wait_settled()                               # some had lost their socket for good before they were back by REST
+            # Some workers are declared lost before they reconnect over REST, which triggers failovers.
+            rig.wait_settled()
             victim = rig.loaded_worker()
             crash_over_rest(drill, rig, victim, rig.topics_of(victim.id))
             start_over_rest(drill, rig, victim)

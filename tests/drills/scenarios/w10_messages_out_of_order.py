@@ -1,5 +1,7 @@
-"""D-W10: messages between workers and coordinators come up to 2 s late, twice and out of order, while pipelines move and leaders change.
-What the cluster tells of each pipeline stays legal, every move ends, buffers stay small, and what came at the wrong time is counted."""
+"""D-W10: Delay (up to 2 s), duplicate and reorder control messages during migrations and leader changes.
+
+All pipeline state transitions must be legal, every migration must finish, buffers must stay bounded, and out-of-order
+messages must be counted."""
 import re
 import time
 
@@ -7,19 +9,19 @@ from tests.drills.proxy import Shuffler, behind_proxies
 from tests.drills.rig import HANG_S, Rig
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-W10", "title": "Messages early, late, doubled, swapped", "n": 20, "quick": 1, "local_only": "its proxies stand before processes"}
-# Silence is judged after 6 s: a delay of 2 s each way is none.
+ABOUT = {"id": "D-W10", "title": "Delayed, duplicated and reordered messages", "n": 20, "quick": 1, "local_only": "needs local proxies in front of the coordinators"}
+# Raise the ping timeout to 6 s, so that a delay of 2 s in each direction does not trigger it.
 FLAGS = ["--ping-misses", "60", "--reconnect-grace", "8"]
 MOVE_MS_MAX = 10_000
 HELD_MAX = 1000
-# What may follow what in the life of one epoch of a pipeline, as its worker tells it.
+# Legal state transitions within one epoch of a pipeline, as logged by its worker.
 LEGAL = {None: {"starting", "prepared", "running", "failed", "stopped"}, "starting": {"starting", "prepared", "running", "failed", "stopped", "fenced"},
          "prepared": {"prepared", "starting", "running", "failed", "stopped"}, "running": {"running", "starting", "failed", "stopped", "fenced"},
          "failed": {"starting", "running", "stopped", "failed"}, "fenced": {"stopped", "fenced", "starting"}, "stopped": {"stopped"}}
 
 
 def metric(text, name, **labels):
-    """The sum of the samples that have these labels."""
+    """Return the sum of the samples that have these labels."""
     rows = [line for line in text.split("\n") if re.match(rf"{name}[ {{]", line) and all(f'{k}="{v}"' in line for k, v in labels.items())]
     return sum(float(row.rsplit(" ", 1)[1]) for row in rows)
 
@@ -33,21 +35,21 @@ def workers_metric(rig, name):
 
 
 def check_trace(drill, rig):
-    """Every event of a placement: epochs never fall, one assignment each; every line of a worker: only legal steps."""
+    """Check that placement epochs never decrease and that workers log only legal state transitions."""
     epochs, last = {}, {}
     for event in rig.cluster.api().get("events?limit=1000").json["events"]:
         if event["kind"] in ("placement_running", "placement_assigned"):
             name, epoch = event["subject"]["id"], event["detail"]["epoch"]
-            drill.gates_of("epochs that fell", epoch < epochs.get(name, 0))
+            drill.gates_of("decreasing epochs", epoch < epochs.get(name, 0))
             epochs[name] = max(epoch, epochs.get(name, 0))
     for said in rig.lines().all("pipeline_state", 0):
         key = said.process, said.fields["id"], said.fields["epoch"]
-        drill.gates_of("steps of a pipeline that are not legal", said.fields["state"] not in LEGAL[last.get(key)])
+        drill.gates_of("illegal pipeline state transitions", said.fields["state"] not in LEGAL[last.get(key)])
         last[key] = said.fields["state"]
 
 
 def trouble(drill, rig, number):
-    """Moves one pipeline, drains a worker or changes the leader, in turn."""
+    """Migrate a pipeline, drain a worker or transfer leadership, depending on `number`."""
     api, kind = rig.cluster.api(), number % 3
     if kind == 0:
         name = rig.random.choice(rig.names)
@@ -79,7 +81,7 @@ def run(drill):
                 rig.load.wait_some(0.3)
                 held += coordinator_metric(rig, "perun_cluster_reports_held")
             moment = time.monotonic_ns()
-            wait_until(lambda: not rig.cluster.api().get("migrations?active=true").json["migrations"] and rig.all_running(), HANG_S, "moves to end")
+            wait_until(lambda: not rig.cluster.api().get("migrations?active=true").json["migrations"] and rig.all_running(), HANG_S, "migrations to finish")
             drill.sample("settled_ms", (time.monotonic_ns() - moment) / 1e6)
             rig.load.wait_after(range(rig.load.topics), time.monotonic_ns())
         moves = rig.cluster.api().get("migrations?limit=1000").json["migrations"]
@@ -87,7 +89,7 @@ def run(drill):
         stale = sum(coordinator_metric(rig, "perun_cluster_reports_total")) + workers_metric(rig, "perun_worker_stale_orders_total")
         for proxy in proxies:
             proxy.is_on = False
-        for what in ("delayed", "doubled", "swapped"):
+        for what in ("delayed", "duplicated", "reordered"):
             drill.prove(what, counts[what] > 0)
             drill.figure(f"messages {what}", counts[what], "")
         check_trace(drill, rig)
@@ -100,7 +102,7 @@ def run(drill):
     for move in moves:
         drill.sample("move_ms", move["elapsed_ms"])
     drill.gate_samples("move_ms", max=MOVE_MS_MAX)
-    drill.gate("reports held by a coordinator", max(held), HELD_MAX, "messages", n=len(held), is_exact=True)
-    drill.gate("messages at the wrong time that were counted", stale, 1, "", is_exact=True, is_minimum=True)
-    drill.figure("messages under way in a proxy, most", max(p.waiting_most for p in proxies), "")
+    drill.gate("pending reports on a coordinator", max(held), HELD_MAX, "messages", n=len(held), is_exact=True)
+    drill.gate("out-of-order messages counted", stale, 1, "", is_exact=True, is_minimum=True)
+    drill.figure("messages queued in a proxy, max", max(p.waiting_most for p in proxies), "")
     drill.gate_samples("settled_ms", max=MOVE_MS_MAX)

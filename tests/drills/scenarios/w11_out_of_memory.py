@@ -1,7 +1,13 @@
-"""D-W11: one pipeline makes every worker run out of memory: its output goes to a broker that never acknowledges, so that its window of
-large events stays in memory. They come from a broker of their own: one that hands out, and keeps on its disk, so much has no time for others. The kernel kills the worker for it. The others go on elsewhere at once; the guilty one is quarantined
-after three deaths in a row, is not placed any more until it is released, and nobody else is.
-A death counts if the worker has said that it is short of memory. The full run shows that it does so in time; the quick one waits for it (`Valve`)."""
+"""D-W11: Deploy a pipeline that makes its worker run out of memory.
+
+The pipeline publishes large events to a sink that never acknowledges them, so they accumulate until the kernel kills
+the worker. The events come from a separate broker, because they would stall the main broker.
+
+The worker's other pipelines must fail over immediately. Only the offending pipeline may be quarantined. This must
+happen after three consecutive crashes and last until the pipeline is released.
+
+A crash counts toward quarantine only if the worker has reported high memory use. A full run checks that this report
+arrives in time. A quick run throttles the input to wait for it (see `Valve`)."""
 import os
 import pathlib
 import signal
@@ -18,24 +24,28 @@ from tests.harness.cluster import Broker
 from tests.harness.phases import Skip
 from tests.harness.process import free_port, wait_until
 
-ABOUT = {"id": "D-W11", "title": "Worker out of memory", "n": 5, "quick": 1, "local_only": "needs control groups of its own"}
+ABOUT = {"id": "D-W11", "title": "Worker out of memory", "n": 5, "quick": 1, "local_only": "needs to create cgroups"}
 LIMIT_BYTES = 96 << 20
-SHORT_BYTES = LIMIT_BYTES // 100 * 80    # from here on a worker says so
+SHORT_BYTES = LIMIT_BYTES // 100 * 80  # A worker reports high memory use from this level on.
 EVENT_BYTES = 1 << 20
-STEP_BYTES = 4 * EVENT_BYTES             # of the valve: far less than from SHORT_BYTES to the limit
-EVENTS = 160                             # of 1 MiB: more than a worker may have
+# Bytes that the valve passes at a time. This must be far less than LIMIT_BYTES - SHORT_BYTES.
+STEP_BYTES = 4 * EVENT_BYTES
+EVENTS = 160  # Together, these events exceed the worker's memory limit.
 WINDOW = 200
 DEATHS_MAX = 3
 ROOT_V2 = pathlib.Path("/sys/fs/cgroup")
 ROOT_V1 = ROOT_V2 / "memory"
-PATIENCE = {"answer_ms": "600000"}       # of the guilty one: on a slow machine too its window fills, and its death is the only end
-FLAGS = ["--ping-misses", "100"]         # a process that is short of memory stands still at times; here the kernel ends it
-RARE_HEARTBEATS = ["--heartbeat-interval", "600", "--heartbeat-timeout", "1800"]      # none is due: what a worker says, it says because of its memory
+# A long connector timeout ensures that the pipeline runs out of memory first, even on a slow machine.
+PATIENCE = {"answer_ms": "600000"}
+# A worker under memory pressure may stall. It must not time out before the kernel kills it.
+FLAGS = ["--ping-misses", "100"]
+# Suppress periodic heartbeats, so that only high memory use triggers a heartbeat.
+RARE_HEARTBEATS = ["--heartbeat-interval", "600", "--heartbeat-timeout", "1800"]
 CONNACK = {4: b"\x20\x02\x00\x00", 5: b"\x20\x03\x00\x00\x00"}
 
 
 class SilentSink:
-    """Takes connections of MQTT clients and all that they publish, and acknowledges nothing."""
+    """A fake MQTT broker that accepts connections but never acknowledges a PUBLISH."""
 
     def __init__(self):
         self.port = free_port()
@@ -66,25 +76,26 @@ class SilentSink:
 
 
 class Valve(Bridge):
-    """Lets the large events through a few at a time, and none while a worker is short of memory and its coordinator does not know it yet."""
+    """Forwards large events a few at a time, and pauses until any high memory use has reached the coordinator."""
 
     def __init__(self, target, workers):
         super().__init__(target)
         self.workers = workers
         self.back = self._hold
         self.passed_bytes = 0
-        self.said_by = {}                    # figures -> process id: after a restart the API still has those of the one before
+        # Maps reported values to a pid, because the API still shows the previous process's values after a restart.
+        self.said_by = {}
 
     def _hold(self, data):
         self.passed_bytes += len(data)
         if self.passed_bytes >= STEP_BYTES:
             self.passed_bytes = 0
-            wait_until(self._is_all_read, HANG_S, "the worker to read what was let through")
-            wait_until(lambda: all(map(self._has_said, self.workers)), HANG_S, "the worker to say that it is short of memory")
+            wait_until(self._is_all_read, HANG_S, "the worker to read the forwarded data")
+            wait_until(lambda: all(map(self._has_said, self.workers)), HANG_S, "the worker to report high memory use")
         return data
 
     def _is_all_read(self):
-        """Of the connections of this port, neither end has bytes in the kernel's queues."""
+        """Return True if the kernel queues of all connections on this port are empty."""
         ends = sockets(f"sport = :{self.port} or dport = :{self.port}")
         return all(one.unread_bytes == one.unsent_bytes == 0 for one in ends if one.state == "ESTAB")
 
@@ -98,29 +109,31 @@ class Valve(Bridge):
 
 
 def hierarchy():
-    """The control groups of this machine that limit memory: where they are made, the file of the limit, that of the account."""
+    """Return the memory cgroup root, the name of the limit file and the name of the file that counts OOM kills."""
     if (ROOT_V2 / "cgroup.controllers").exists():
         found = ROOT_V2, "memory.max", "memory.events"
         if "memory" not in (ROOT_V2 / "cgroup.subtree_control").read_text().split():
-            raise Skip(f"needs control groups that limit memory: {ROOT_V2} (version 2) does not hand the memory controller down")
+            raise Skip(f"needs memory cgroups, but the memory controller is not enabled in {ROOT_V2}/cgroup.subtree_control")
     else:
         found = ROOT_V1, "memory.limit_in_bytes", "memory.oom_control"
     if not os.access(found[0], os.W_OK):
-        raise Skip(f"needs control groups that limit memory: none may be made in {found[0]}")
+        raise Skip(f"needs memory cgroups, but {found[0]} is not writable")
     return found
 
 
 class Limits:
-    """A control group for each worker, with a limit and an account of what the kernel killed in it."""
+    """Creates a cgroup with a memory limit for each worker, and counts the OOM kills."""
 
     def __init__(self, cluster):
         self.root, limit, self.account = hierarchy()
-        run_id = os.urandom(4).hex()         # process ids begin anew in each namespace, and a run that was killed leaves its groups
+        # Use a random name, because pids repeat across namespaces and a killed run leaves its cgroups behind.
+        run_id = os.urandom(4).hex()
         self.folders = [self.root / f"perun-drill-{run_id}-{w.id}" for w in cluster.workers]
         for worker, folder in zip(cluster.workers, self.folders):
             folder.mkdir()
             (folder / limit).write_text(str(LIMIT_BYTES))
-            if (folder / "memory.swap.max").exists():        # version 2: else what is too much goes to the disk
+            # With cgroup v2, disable swap so that exceeding the limit causes an OOM kill.
+            if (folder / "memory.swap.max").exists():
                 (folder / "memory.swap.max").write_text("0")
             worker.prefix = ["sh", "-c", f'echo $$ > {folder}/cgroup.procs && exec "$@"', "sh"]
 
@@ -129,7 +142,7 @@ class Limits:
 
     def close(self):
         for folder in self.folders:
-            wait_until(lambda f=folder: f.rmdir() is None, HANG_S, "the control group to be empty")
+            wait_until(lambda f=folder: f.rmdir() is None, HANG_S, "the cgroup to be empty")
 
 
 def add_connectors(rig, source, sink):
@@ -141,7 +154,7 @@ def add_connectors(rig, source, sink):
 
 
 def deploy_guilty(rig):
-    """Nothing comes yet; the large events follow."""
+    """Deploy the offending pipeline. It stays idle until feed() publishes the large events."""
     source = 'stream Fat = Fat.from(wide, topic: "fat").to(far, topic: "fat-out")\n'
     answer = rig.cluster.api().post("pipeline-groups", {"name": "guilty", "pipelines": [{"name": "fat", "source": source}]})
     assert answer.status == 201 and answer.json["status"] == "running", answer
@@ -157,7 +170,7 @@ def feed(source):
 
 
 def revive(rig, seen):
-    """A supervisor: what was killed is started again."""
+    """Restart dead workers as a supervisor would, and append their ids and exit codes to `seen`."""
     for worker in rig.cluster.workers:
         if not worker.process.is_alive():
             seen.append((worker.id, worker.process.child.wait(HANG_S)))
@@ -165,13 +178,13 @@ def revive(rig, seen):
 
 
 def ran_on(rig, topic, said):
-    """Whether this pipeline ran on the worker that `said` calls lost when it was."""
+    """Return True if this pipeline ran on the lost worker at the time of the given worker_lost log line."""
     before = [s for s in rig.timeline.all("pipeline_state", 0, said.ns, pipeline=rig.names[topic], state="running")]
     return bool(before) and before[-1].process == said.fields["worker"]
 
 
 def measure_others(drill, rig, said):
-    """ms from a loss until the last of the pipelines that shared the worker with the guilty one delivers again."""
+    """Record the time from a worker loss until all other pipelines of that worker produce output again."""
     others = [t for t in range(rig.load.topics) if ran_on(rig, t, said)]
     if others:
         delivered = rig.load.wait_after(others, said.ns)
@@ -185,34 +198,35 @@ def one_culprit(drill, rig, limits, source):
     begin = rig.fault("out of memory", everything)
     group = rig.cluster.api().get("pipeline-groups/guilty").json["id"]
     feed(source)
-    wait_until(lambda: revive(rig, dead) or placement(rig)["status"] == "Quarantined", 3 * HANG_S, "the guilty pipeline to be quarantined")
-    # The last of them has closed its connections before it is gone: that is what the cluster goes by.
-    wait_until(lambda: revive(rig, dead) or len(dead) >= limits.killed() - killed, HANG_S, "the killed workers to be gone")
+    wait_until(lambda: revive(rig, dead) or placement(rig)["status"] == "Quarantined", 3 * HANG_S, "the offending pipeline to be quarantined")
+    # The cluster detects a crash when the connections close, which can be before the process has exited.
+    wait_until(lambda: revive(rig, dead) or len(dead) >= limits.killed() - killed, HANG_S, "the killed workers to exit")
     drill.prove("out of memory", limits.killed() - killed >= DEATHS_MAX)
-    drill.gates_of(f"quarantines after more than {DEATHS_MAX} deaths", len(dead) > DEATHS_MAX)
+    drill.gates_of(f"quarantines after more than {DEATHS_MAX} crashes", len(dead) > DEATHS_MAX)
     for _, code in dead:
-        drill.gates_of("deaths of another kind than SIGKILL", code != -signal.SIGKILL)
+        drill.gates_of("exits not caused by SIGKILL", code != -signal.SIGKILL)
     moves = [m for m in rig.cluster.api().get("migrations?limit=1000").json["migrations"] if m["pipeline_name"] == "fat" and m["group_id"] == group and
              m["reason"] == "failover"]
-    drill.gates_of(f"culprits placed more than {DEATHS_MAX} times", 1 + len(moves) > DEATHS_MAX)
+    drill.gates_of(f"offending pipelines placed more than {DEATHS_MAX} times", 1 + len(moves) > DEATHS_MAX)
     lost = rig.lines().all("worker_lost", begin)
     for said in lost:
-        drill.gates_of("deaths without the reason out_of_memory", said.fields.get("cause") != "out_of_memory")
+        drill.gates_of("losses with a cause other than out_of_memory", said.fields.get("cause") != "out_of_memory")
     rig.wait_whole()
     for name, (_, status) in rig.cluster.placements().items():
         if name != "guilty/fat":
-            drill.gates_of("others in quarantine", status == "Quarantined")
+            drill.gates_of("other pipelines in quarantine", status == "Quarantined")
     for said in lost:
         measure_others(drill, rig, said)
     rig.load.wait_some(2)
-    drill.gates_of("deaths after the quarantine", not all(w.process.is_alive() for w in rig.cluster.workers))
+    drill.gates_of("crashes after the quarantine", not all(w.process.is_alive() for w in rig.cluster.workers))
     clean_up(drill, rig)
 
 
 def clean_up(drill, rig):
-    """A new program releases it: without the output that nobody acknowledges the backlog drains."""
+    """Release the pipeline by updating its program, then delete it. The new program has no sink, so the backlog
+    drains."""
     events = rig.cluster.api().get("events?kind=placement_quarantined&limit=1000").json["events"]
-    drill.gates_of("quarantine of others told", any(e["subject"]["id"] != "guilty/fat" for e in events))
+    drill.gates_of("quarantine events for other pipelines", any(e["subject"]["id"] != "guilty/fat" for e in events))
     source = 'stream Fat = Fat.from(wide, topic: "fat").where(size > 1)\n'
     answer = rig.cluster.api().put("pipeline-groups/guilty", {"name": "guilty", "pipelines": [{"name": "fat", "source": source}]})
     assert answer.status == 200, answer

@@ -1,8 +1,8 @@
-"""D-W12: all workers are killed; the broker holds the events until the first worker returns."""
+"""D-W12: Kill all workers. The broker queues the events, and none may be lost when the first worker returns."""
 from tests.drills.rig import HANG_S, Rig
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-W12", "title": "All workers gone", "n": 20, "quick": 2, "is_patient": True}
+ABOUT = {"id": "D-W12", "title": "All workers crash", "n": 20, "quick": 2, "relaxed_timeouts": True}
 AWAY_S = 1.0
 
 

@@ -1,13 +1,13 @@
-"""D-W13: while a pipeline moves, its target, its source or both are killed at a random moment of the move: one owner in the end.
+"""D-W13: Kill the source, the target or both during a migration. Each epoch must run on only one worker.
 
-The steps of a move follow each other within a few milliseconds, so the moment is drawn from 0 to 12 ms after the request."""
+A migration takes only a few milliseconds, so the kill comes at a random time 0 to 12 ms after the request."""
 import threading
 import time
 
 from tests.drills.rig import HANG_S, Rig
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-W13", "title": "Death during migration", "n": 160, "quick": 6, "is_patient": True}
+ABOUT = {"id": "D-W13", "title": "Crash during migration", "n": 160, "quick": 6, "relaxed_timeouts": True}
 MOMENT_S_MAX = 0.012
 FINISHED_MS_MAX = 2000
 
@@ -43,7 +43,7 @@ def run(drill):
             for victim in victims:
                 victim.start()
             rig.wait_whole()
-            wait_until(lambda: not rig.cluster.api().get("migrations?active=true").json["migrations"], HANG_S, "no move to be active")
+            wait_until(lambda: not rig.cluster.api().get("migrations?active=true").json["migrations"], HANG_S, "migrations to finish")
         owners = {}
         for said in rig.lines().all("pipeline_state", 0, state="running"):
             owners.setdefault((said.fields["pipeline"], said.fields["epoch"]), set()).add(said.process)

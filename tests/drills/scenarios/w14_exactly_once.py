@@ -1,7 +1,9 @@
-"""D-W14: the same as D-W02 for filters with QoS 2, on a broker that takes 20 at a time, as mosquitto does: each event comes out once, not one twice."""
+"""D-W14: Kill workers that run filters at QoS 2. Every output must be delivered exactly once.
+
+The broker allows 20 messages in flight, which is mosquitto's default."""
 from tests.drills.rig import Rig
 
-ABOUT = {"id": "D-W14", "title": "Exactly once over worker crashes", "n": 300, "quick": 10, "is_patient": True}
+ABOUT = {"id": "D-W14", "title": "Exactly once across worker crashes", "n": 300, "quick": 10, "relaxed_timeouts": True}
 
 
 def run(drill):

@@ -1,3 +1,4 @@
+/* Implements the multi-node fixture for the Raft tests. */
 #include "tests/unit/raft/cluster.h"
 
 #include <dirent.h>
@@ -11,7 +12,7 @@
 #include "tests/unit/loop_until.h"
 #include "tests/unit/test.h"
 
-/* ---- the machine ---- */
+/* ---- State machine ---- */
 
 static int machine_apply(void *self, uint64_t index, struct bytes command)
 {
@@ -61,7 +62,7 @@ static void on_fatal(void *self, const char *what)
     mem_replace(&((struct node *)self)->fatal, what);
 }
 
-/* ---- nodes ---- */
+/* ---- Nodes ---- */
 
 const struct replog_key cluster_key = { .name = "test key", .key = "the same for all nodes" };
 
@@ -69,7 +70,8 @@ void cluster_init(struct cluster *cluster, unsigned count)
 {
     char root[] = "/tmp/perun-raft-test-XXXXXX";
     log_configure(&(struct log_options){ .level = LOG_ERROR, .node = "test", .fd = 2 });
-    *cluster = (struct cluster){ .count = count, .heartbeat_ms = 50, .election_ms = 1000 };      /* a busy machine elects nobody else */
+    /* The long election timeout avoids spurious elections on a busy machine. */
+    *cluster = (struct cluster){ .count = count, .heartbeat_ms = 50, .election_ms = 1000 };
     INVARIANT(uv_loop_init(&cluster->loop) == 0 && mkdtemp(root) != NULL);
     cluster->root = mem_strdup(root);
     for (unsigned i = 0; i < count; i++) {
@@ -169,12 +171,12 @@ void cluster_free(struct cluster *cluster)
         free(cluster->nodes[i].fatal);
     }
     uv_run(&cluster->loop, UV_RUN_DEFAULT);
-    INVARIANT(uv_loop_close(&cluster->loop) == 0);       /* nothing may be left open */
+    INVARIANT(uv_loop_close(&cluster->loop) == 0); /* Fails if a handle was leaked. */
     remove_tree(cluster->root);
     free(cluster->root);
 }
 
-/* ---- waiting ---- */
+/* ---- Waiting for conditions ---- */
 
 bool cluster_wait_within(struct cluster *cluster, bool (*is_true)(void *arg), void *arg, unsigned timeout_ms)
 {
@@ -197,7 +199,7 @@ bool cluster_wait(struct cluster *cluster, bool (*is_true)(void *arg), void *arg
 {
     bool has_come = cluster_wait_within(cluster, is_true, arg, TEST_PATIENCE_MS);
     if (!has_come) {
-        fprintf(stderr, "waited %u ms in vain; seen:\n", TEST_PATIENCE_MS);
+        fprintf(stderr, "timed out after %u ms; node status:\n", TEST_PATIENCE_MS);
         cluster_print(cluster);
     }
     return has_come;
@@ -276,7 +278,7 @@ int node_propose(struct node *node, const void *data, size_t length, struct outc
     if (rc != 0) return rc;
     INVARIANT(outcome->calls == 0 && cluster_wait(node->cluster, outcome_is_in, outcome));
     if (outcome->status != 0) {
-        fprintf(stderr, "proposal to node %u: %s; seen:\n", node->id, err_text(outcome->status));
+        fprintf(stderr, "proposal to node %u failed: %s; node status:\n", node->id, err_text(outcome->status));
         cluster_print(node->cluster);
     }
     return outcome->status;
@@ -299,7 +301,7 @@ bool cluster_wait_equal(struct cluster *cluster)
     return cluster_wait(cluster, is_equal, cluster);
 }
 
-/* ---- damage ---- */
+/* ---- File corruption ---- */
 
 void text_file_flip_bit(const char *path, long offset)
 {

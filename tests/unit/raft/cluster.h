@@ -1,4 +1,5 @@
-/* Several real nodes - real disk, real loopback TCP - on one loop, each with a machine that keeps a running hash of its commands. */
+/* Test fixture that runs several Raft nodes on one event loop, using real files and loopback TCP. Each node's state
+ * machine keeps a running hash of the applied commands. */
 #pragma once
 
 #include <semaphore.h>
@@ -15,22 +16,23 @@ struct cluster;
 struct node {
     struct cluster *cluster;
     uint32_t id;
-    struct replog *log;                  /* NULL: down */
+    struct replog *log; /* NULL while the node is down. */
     char *directory;
-    char address[32];                    /* where it listens */
-    char name[32];                       /* the same for its peers; every other one by a host name, so that look-ups are tested */
-    uint64_t commands;                   /* the machine: applied commands, their chained hash, the last index */
+    char address[32]; /* Listen address. */
+    char name[32]; /* Address that peers connect to. Every second node uses a host name, to test name resolution. */
+    /* Number of applied commands. Together with `hash` and `last_index`, this is the replicated state. */
+    uint64_t commands;
     uint64_t hash;
     uint64_t last_index;
     uint64_t restores;
-    uint64_t snapshots;                  /* written by this process */
+    uint64_t snapshots; /* Number of snapshots written in this process instead of a forked child. */
     pid_t process;
-    sem_t *gate;                         /* between processes; each snapshot waits for it. NULL: none does */
-    bool dies_aside;                     /* a copy of this process that should write a snapshot */
+    sem_t *gate; /* Process-shared semaphore that each snapshot waits for, or NULL. */
+    bool dies_aside; /* If true, the forked child exits instead of writing the snapshot. */
     uint64_t changes;
     uint64_t applied_calls;
     bool is_closed;
-    char *fatal;                         /* owned; NULL: none */
+    char *fatal; /* Fatal error message owned by the node, or NULL. */
 };
 
 struct cluster {
@@ -38,14 +40,14 @@ struct cluster {
     char *root;
     struct node nodes[NODES_MAX];
     unsigned count;
-    unsigned founders;                   /* how many of them are named to each; 0: all */
+    unsigned founders; /* Number of nodes in the initial configuration. 0 means all nodes. */
     uint32_t snapshot_threshold;
     uint32_t check_ms;
     uint32_t heartbeat_ms;
     uint32_t election_ms;
 };
 
-struct outcome {                         /* of one propose, barrier or transfer */
+struct outcome { /* The result of one proposal, barrier or leadership transfer. */
     unsigned calls;
     int status;
     uint64_t index;
@@ -55,29 +57,30 @@ struct outcome {                         /* of one propose, barrier or transfer 
 extern const struct replog_key cluster_key;
 
 void cluster_init(struct cluster *cluster, unsigned count);
-void cluster_free(struct cluster *cluster);              /* closes all nodes, removes the files */
-/* 0 or what replog_open said; then `why` (may be NULL) gets the sentence. */
+void cluster_free(struct cluster *cluster); /* Closes all nodes and removes their files. */
+/* Returns the result of replog_open(). An error message is appended to `why`, or printed if `why` is NULL. */
 int node_open(struct node *node, struct text_builder *why);
-void node_close(struct node *node);                      /* and waits for it */
+void node_close(struct node *node); /* Closes the node and waits until it has shut down. */
 void cluster_open_all(struct cluster *cluster);
-/* Runs the loop until `is_true(arg)` or patience is over: then says what was seen, and false. */
+/* Runs the loop until `is_true(arg)` holds. On timeout, prints the status of all nodes and returns false. */
 bool cluster_wait(struct cluster *cluster, bool (*is_true)(void *arg), void *arg);
-/* Only to show that something does not happen; quiet. */
+/* Like cluster_wait(), but with a custom timeout and no output. Use it only where a timeout is an expected result. */
 bool cluster_wait_within(struct cluster *cluster, bool (*is_true)(void *arg), void *arg, unsigned timeout_ms);
 void cluster_run_ms(struct cluster *cluster, unsigned ms);
-struct node *cluster_leader(struct cluster *cluster);    /* NULL: none announced */
+struct node *cluster_leader(struct cluster *cluster); /* Returns NULL if there is no leader. */
 struct node *cluster_wait_leader(struct cluster *cluster);
-/* Opens all nodes of a new group and returns its leader when each knows that all vote: one that is slow to found it leads with a mere majority. */
+/* Opens all nodes of a new Raft cluster and returns the leader. Waits until all nodes are voters, because a slow
+ * bootstrap can elect a leader with only a majority. */
 struct node *cluster_found(struct cluster *cluster);
-/* Any node that is up and does not lead. */
+/* Returns a running node that is not the leader, or NULL. */
 struct node *cluster_follower(struct cluster *cluster);
 void outcome_done(void *arg, int status, uint64_t index, int result);
 bool outcome_is_in(void *outcome);
-/* Proposes and waits; the status of the call or of done. */
+/* Proposes a command and waits for its completion. Returns 0 or the proposal's error code. */
 int node_propose(struct node *node, const void *data, size_t length, struct outcome *out);
-/* All nodes that are up have applied the same number of commands as the leader, and have the same hash. */
+/* Waits until all running nodes have the leader's command count and hash. Returns false on timeout. */
 bool cluster_wait_equal(struct cluster *cluster);
-void node_wipe(struct node *node);                       /* its disk is lost; it must be closed */
+void node_wipe(struct node *node); /* Deletes the data directory of a closed node. */
 void text_file_flip_bit(const char *path, long offset);
-/* The file of its log that node wrote to last; caller owns. NULL: none. */
+/* Returns the name of the node's newest written log file, or NULL. The caller frees the string. */
 char *node_log_file(struct node *node);

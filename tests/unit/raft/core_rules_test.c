@@ -1,5 +1,6 @@
-/* The core of libraft over log_io, whose disk says that something is written only while the test runs the loop, and over a network that does nothing
- * by itself: the test says what the other members, 2 and 3, say. Each test is a way in which the core alone breaks a rule of Raft. */
+/* Tests the workarounds for cases in which libraft alone would violate the Raft protocol. Node 1 runs libraft on
+ * log_io, and each test injects the messages of nodes 2 and 3. Disk writes complete only while the test runs the event
+ * loop. */
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -13,7 +14,7 @@
 #include "tests/unit/test.h"
 
 #define SENDS_MAX 64
-#define HOUR_MS 3600000u                 /* no timer runs out by itself */
+#define HOUR_MS 3600000u /* Long enough that no timer expires during a test. */
 
 struct rig {
     uv_loop_t loop;
@@ -21,18 +22,18 @@ struct rig {
     struct raft raft;
     struct raft_fsm fsm;
     char directory[32];
-    unsigned written, wanted;            /* writes that are on disk */
+    unsigned written, wanted; /* Number of completed disk writes, and the number to wait for. */
     bool is_closed;
-    struct raft_message sent;            /* the last one; without payload and address */
+    struct raft_message sent; /* The last message sent. Its payload and address must not be used. */
     struct raft_io_send *sends[SENDS_MAX];
     unsigned sends_count;
     bool is_cut_off;
-    struct raft_barrier barrier;         /* of a new leader, as replog.c does it */
+    struct raft_barrier barrier; /* The barrier that a new leader appends, as in replog.c. */
     raft_term barrier_term;
     bool has_barriers;
 };
 
-/* ---- disk and network ---- */
+/* ---- Disk and network ---- */
 
 static void three_voters(struct raft_configuration *configuration)
 {
@@ -42,7 +43,7 @@ static void three_voters(struct raft_configuration *configuration)
     INVARIANT(raft_configuration_add(configuration, 3, "three", RAFT_VOTER) == 0);
 }
 
-/* Entry 1 is the configuration; entries 2 to 1 + count are of entries_term. */
+/* Writes an initial log. Entry 1 is the configuration, followed by `count` entries of term `entries_term`. */
 static void store_log(const char *directory, raft_term term, unsigned count, raft_term entries_term)
 {
     static const uint8_t payload[8];
@@ -83,7 +84,7 @@ static void on_written(void *self, double seconds)
     ((struct rig *)self)->written++;
 }
 
-/* ---- the machine and the owner ---- */
+/* ---- State machine and callbacks ---- */
 
 static int machine_apply(struct raft_fsm *fsm, const struct raft_buffer *buffer, void **result)
 {
@@ -116,7 +117,7 @@ static void on_step(void *self)
     INVARIANT(raft_barrier(&rig->raft, &rig->barrier, NULL) == 0);
 }
 
-/* ---- driving it ---- */
+/* ---- Test driver ---- */
 
 static void rig_start(struct rig *rig)
 {
@@ -131,7 +132,7 @@ static void rig_start(struct rig *rig)
     INVARIANT(raft_start(&rig->raft) == 0);
 }
 
-/* In `term`, with entries 2 to 1 + stored_count of stored_term behind the configuration. */
+/* Starts a node in `term`. Its log contains the configuration and `stored_count` entries of term `stored_term`. */
 static struct rig *rig_new(raft_term term, unsigned stored_count, raft_term stored_term)
 {
     struct rig *rig = mem_zalloc(sizeof *rig);
@@ -153,8 +154,8 @@ static bool is_written(void *arg)
     return ((struct rig *)arg)->written >= ((struct rig *)arg)->wanted;
 }
 
-/* The i-th write is on disk. */
-static void written(struct rig *rig, unsigned i)
+/* Runs the loop until disk write number `i` (counting from 0) has completed. */
+static void wait_for_write(struct rig *rig, unsigned i)
 {
     rig->wanted = i + 1;
     CHECK(loop_until(&rig->loop, is_written, rig, TEST_PATIENCE_MS));
@@ -205,7 +206,7 @@ static void hear(struct rig *rig, raft_id from, struct raft_message message)
     finish_sends(rig);
 }
 
-/* `count` new entries of entries_term, the leader being in `term`. */
+/* Injects an AppendEntries request from node 2, the leader of `term`, with `count` entries of term `entries_term`. */
 static void hear_entries(struct rig *rig, raft_term term, raft_index prev_index, raft_term prev_term, raft_index commit, unsigned count, raft_term entries_term)
 {
     struct raft_entry *entries = count == 0 ? NULL : raft_calloc(count, sizeof *entries);
@@ -216,7 +217,7 @@ static void hear_entries(struct rig *rig, raft_term term, raft_index prev_index,
         .term = term, .prev_log_index = prev_index, .prev_log_term = prev_term, .leader_commit = commit, .entries = entries, .n_entries = count } });
 }
 
-/* `from` has our entries up to `index`. */
+/* Injects a response in which node `from` acknowledges all entries up to `index`. */
 static void hear_copies(struct rig *rig, raft_id from, raft_index index)
 {
     hear(rig, from, (struct raft_message){ .type = RAFT_IO_APPEND_ENTRIES_RESULT,
@@ -245,7 +246,7 @@ static void propose(struct rig *rig, struct raft_apply *req)
     finish_sends(rig);
 }
 
-/* ---- votes ---- */
+/* ---- Voting ---- */
 
 static bool votes_for(struct rig *rig, raft_id candidate, raft_term term)
 {
@@ -255,7 +256,7 @@ static bool votes_for(struct rig *rig, raft_id candidate, raft_term term)
     return rig->sent.type == RAFT_IO_REQUEST_VOTE_RESULT && rig->sent.request_vote_result.vote_granted;
 }
 
-TEST(who_hands_over_leadership_still_has_one_vote_a_term)
+TEST(node_votes_once_per_term_during_a_leadership_transfer)
 {
     struct rig *rig = rig_new(2, 0, 0);
     struct raft_transfer transfer;
@@ -264,33 +265,34 @@ TEST(who_hands_over_leadership_still_has_one_vote_a_term)
     hear(rig, 2, (struct raft_message){ .type = RAFT_IO_APPEND_ENTRIES_RESULT,
                                         .append_entries_result = { .term = 4, .rejected = 1, .last_log_index = 1 } });
     CHECK(votes_for(rig, 2, 4));
-    CHECK(!votes_for(rig, 3, 4));                    /* the chosen successor */
+    CHECK(!votes_for(rig, 3, 4)); /* Even the transfer target does not get a second vote in this term. */
     CHECK(votes_for(rig, 3, 5));
     rig_free(rig);
 }
 
-TEST(a_candidate_commits_nothing_by_entries_that_it_has_not_written)
+TEST(new_leader_does_not_commit_an_inherited_entry_that_is_still_being_written)
 {
     struct rig *rig = rig_new(2, 0, 0);
     hear_entries(rig, 2, 1, 1, 1, 1, 2);
-    elect(rig);                                      /* it claims entry 2, which is being written */
+    elect(rig); /* The node campaigns with entry 2, which is not on disk yet. */
     hear_copies(rig, 2, 2);
     CHECK_INT(rig->raft.commit_index, 1);
-    written(rig, 0);
+    wait_for_write(rig, 0);
     CHECK_INT(rig->raft.commit_index, 1);
     rig_free(rig);
 }
 
-/* ---- what a leader commits ---- */
+/* ---- Committing on the leader ---- */
 
-TEST(entries_of_older_terms_are_committed_with_the_first_of_the_own_term)
+TEST(entries_of_older_terms_commit_only_with_an_entry_of_the_current_term)
 {
     struct rig *rig = rig_new(3, 1, 2);
     rig->has_barriers = true;
     elect(rig);
     hear_copies(rig, 2, 2);
-    CHECK_INT(rig->raft.commit_index, 1);            /* a majority has entry 2, of term 2: it can still be replaced (Raft, figure 8) */
-    written(rig, 0);
+    /* A majority has entry 2, but an entry of an older term can still be replaced (Raft paper, figure 8). */
+    CHECK_INT(rig->raft.commit_index, 1);
+    wait_for_write(rig, 0);
     CHECK_INT(rig->raft.commit_index, 1);
     hear_copies(rig, 3, 2);
     CHECK_INT(rig->raft.commit_index, 1);
@@ -299,126 +301,129 @@ TEST(entries_of_older_terms_are_committed_with_the_first_of_the_own_term)
     rig_free(rig);
 }
 
-TEST(an_old_entry_of_a_leader_that_leads_again_is_not_counted_when_its_write_ends_at_last)
+TEST(late_write_completion_does_not_commit_an_entry_of_an_older_term)
 {
     struct rig *rig = rig_new(2, 0, 0);
     struct raft_apply apply;
     elect(rig);
-    propose(rig, &apply);                            /* entry 2, of term 3: its write takes long */
-    hear_entries(rig, 4, 1, 1, 1, 0, 0);             /* somebody else leads for a moment */
+    propose(rig, &apply); /* Appends entry 2 in term 3. Its disk write stays pending. */
+    hear_entries(rig, 4, 1, 1, 1, 0, 0); /* Node 2 briefly becomes the leader. */
     elect(rig);
     hear_copies(rig, 2, 2);
-    written(rig, 0);
+    wait_for_write(rig, 0);
     CHECK_INT(rig->raft.commit_index, 1);
     CHECK_INT(rig->raft.last_stored, 2);
     propose(rig, &apply);
-    written(rig, 1);
+    wait_for_write(rig, 1);
     hear_copies(rig, 2, 3);
     CHECK_INT(rig->raft.commit_index, 3);
     rig_free(rig);
 }
 
-TEST(what_a_majority_has_is_committed_though_the_leader_has_newer_entries)
+TEST(majority_index_is_committed_while_the_leader_has_newer_entries)
 {
     struct rig *rig = rig_new(2, 0, 0);
     struct raft_apply applies[8];
     elect(rig);
     for (unsigned i = 0; i < 8; i++) {
         propose(rig, &applies[i]);
-        written(rig, i);
-        if (i > 0) hear_copies(rig, 2, i + 1);       /* always one behind */
+        wait_for_write(rig, i);
+        if (i > 0) hear_copies(rig, 2, i + 1); /* The follower always lags by one entry. */
     }
     CHECK_INT(rig->raft.commit_index, 8);
     rig_free(rig);
 }
 
-TEST(a_leader_is_told_later_of_what_could_not_be_sent)
+TEST(send_failure_is_reported_to_the_leader_asynchronously)
 {
     struct rig *rig = rig_new(2, 0, 0);
     struct raft_apply apply;
     elect(rig);
     hear_copies(rig, 2, 1);
     rig->is_cut_off = true;
-    propose(rig, &apply);                            /* the core frees the request when it is told, and uses it after the call */
-    written(rig, 0);
+    /* libraft frees the request in its callback but still uses it after the send call, so the callback must be
+     * deferred. */
+    propose(rig, &apply);
+    wait_for_write(rig, 0);
     CHECK_INT(rig->raft.state, RAFT_LEADER);
     hear_copies(rig, 2, 2);
     CHECK_INT(rig->raft.commit_index, 2);
     rig_free(rig);
 }
 
-/* ---- what a follower confirms and applies ---- */
+/* ---- Acknowledging and applying on a follower ---- */
 
-TEST(a_heartbeat_confirms_and_commits_only_what_it_proves)
+TEST(heartbeat_acknowledges_and_commits_only_matching_entries)
 {
-    struct rig *rig = rig_new(3, 2, 2);              /* entries 2 and 3 are of a deposed leader */
+    struct rig *rig = rig_new(3, 2, 2); /* Entries 2 and 3 came from a deposed leader. */
     hear_entries(rig, 3, 1, 1, 3, 0, 0);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 1);
     CHECK_INT(rig->raft.last_applied, 1);
     rig_free(rig);
 }
 
-TEST(news_of_what_is_committed_are_answered_only_if_the_answer_says_something_new)
+TEST(commit_notification_gets_no_redundant_response)
 {
     struct rig *rig = rig_new(2, 0, 0);
     hear_entries(rig, 2, 1, 1, 1, 2, 2);
-    written(rig, 0);
+    wait_for_write(rig, 0);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 3);
     rig->sent = (struct raft_message){ 0 };
     hear_entries(rig, 2, 3, 2, 2, 0, 0);
     CHECK_INT(rig->raft.last_applied, 2);
     CHECK_INT(rig->sent.type, 0);
-    hear_entries(rig, 2, 3, 2, 2, 0, 0);             /* a heartbeat: whoever leads must know that we are there */
+    /* A heartbeat always gets a response, so that the leader can track liveness. */
+    hear_entries(rig, 2, 3, 2, 2, 0, 0);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 3);
     rig_free(rig);
 }
 
-TEST(entries_that_were_cut_off_while_being_written_come_back_only_afterwards)
+TEST(truncated_entry_is_accepted_again_only_after_its_pending_write_completes)
 {
     struct rig *rig = rig_new(2, 0, 0);
-    hear_entries(rig, 2, 1, 1, 1, 1, 2);             /* being written ... */
-    hear_entries(rig, 3, 1, 1, 1, 1, 3);             /* ... cut off by a second leader ... */
-    hear_entries(rig, 4, 1, 1, 1, 1, 2);             /* ... and sent again by a third */
+    hear_entries(rig, 2, 1, 1, 1, 1, 2); /* The first leader sends entry 2, whose write stays pending. */
+    hear_entries(rig, 3, 1, 1, 1, 1, 3); /* A second leader replaces entry 2. */
+    hear_entries(rig, 4, 1, 1, 1, 1, 2); /* A third leader resends the original entry 2. */
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 1);
     CHECK_INT(rig->raft.follower_state.current_leader.id, 2);
-    written(rig, 0);
+    wait_for_write(rig, 0);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 1);
     hear_entries(rig, 4, 1, 1, 1, 1, 2);
-    written(rig, 1);
+    wait_for_write(rig, 1);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 1);
-    written(rig, 2);
+    wait_for_write(rig, 2);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 2);
     CHECK_INT(rig->raft.last_stored, 2);
     rig_free(rig);
 }
 
-TEST(entries_are_confirmed_in_their_order_and_when_they_are_written)
+TEST(entries_are_acknowledged_in_order_after_they_are_written)
 {
     struct rig *rig = rig_new(2, 0, 0);
     hear_entries(rig, 2, 1, 1, 1, 1, 2);
     hear_entries(rig, 2, 2, 2, 1, 2, 2);
     CHECK(rig->sent.append_entries_result.last_log_index <= 1);
     while (rig->raft.last_stored < 4 && rig->written < 2) {
-        written(rig, rig->written);
+        wait_for_write(rig, rig->written);
         CHECK_INT(rig->sent.append_entries_result.last_log_index, rig->raft.last_stored);
     }
     CHECK_INT(rig->raft.last_stored, 4);
     rig_free(rig);
 }
 
-TEST(nobody_is_told_of_entries_whose_leader_is_no_longer_known)
+TEST(write_completion_sends_no_response_if_the_leader_is_unknown)
 {
     struct rig *rig = rig_new(2, 0, 0);
     hear_entries(rig, 2, 1, 1, 1, 1, 2);
-    run_out_of_patience(rig);                        /* the leader is gone, somebody else asks for our vote */
+    run_out_of_patience(rig); /* The leader times out before node 3 requests a vote. */
     CHECK(votes_for(rig, 3, 9));
     CHECK(rig->raft.state == RAFT_FOLLOWER && rig->raft.follower_state.current_leader.id == 0);
-    written(rig, 0);
+    wait_for_write(rig, 0);
     CHECK_INT(rig->raft.last_stored, 2);
     rig_free(rig);
 }
 
-TEST(an_answer_that_cannot_be_sent_harms_nobody)
+TEST(failure_to_send_a_response_is_harmless)
 {
     struct rig *rig = rig_new(2, 0, 0);
     rig->is_cut_off = true;
@@ -429,7 +434,7 @@ TEST(an_answer_that_cannot_be_sent_harms_nobody)
     rig_free(rig);
 }
 
-/* ---- snapshots ---- */
+/* ---- Snapshots ---- */
 
 static void hear_snapshot(struct rig *rig)
 {
@@ -450,7 +455,7 @@ static void store_snapshot(struct rig *rig)
     finish_sends(rig);
 }
 
-TEST(nobody_leads_with_half_a_snapshot)
+TEST(node_does_not_campaign_while_installing_a_snapshot)
 {
     struct rig *rig = rig_new(2, 0, 0);
     hear_snapshot(rig);
@@ -464,7 +469,7 @@ TEST(nobody_leads_with_half_a_snapshot)
     rig_free(rig);
 }
 
-/* The leader of term 2 takes in a fourth member. All before that entry is committed. */
+/* Injects a configuration entry of term 2 that adds a fourth member. All earlier entries are marked as committed. */
 static void hear_change(struct rig *rig, raft_index prev_index, raft_term prev_term)
 {
     struct raft_configuration members;
@@ -482,16 +487,17 @@ static void hear_change(struct rig *rig, raft_index prev_index, raft_term prev_t
         .term = 2, .prev_log_index = prev_index, .prev_log_term = prev_term, .leader_commit = prev_index, .entries = entry, .n_entries = 1 } });
 }
 
-/* A change of members is heard of, and before it is known to be committed comes a snapshot from behind it. */
-TEST(a_change_of_members_that_a_snapshot_holds_is_no_longer_under_way)
+/* The node receives a membership change, and then a snapshot that covers the change before it is committed locally. */
+TEST(snapshot_clears_a_pending_membership_change_that_it_covers)
 {
     struct rig *rig = rig_new(2, 0, 0);
     hear_change(rig, 1, 1);
-    written(rig, 0);
+    wait_for_write(rig, 0);
     CHECK_INT(rig->raft.configuration_uncommitted_index, 2);
     hear_snapshot(rig);
     store_snapshot(rig);
-    CHECK_INT(rig->raft.configuration_uncommitted_index, 0);           /* else it would refuse every change once it leads */
+    /* Otherwise the node would reject all membership changes as leader. */
+    CHECK_INT(rig->raft.configuration_uncommitted_index, 0);
     rig_free(rig);
 }
 
@@ -500,28 +506,28 @@ static bool is_compacted(void *arg)
     return core_rules_term_of(&((struct rig *)arg)->raft, 1) == 0;
 }
 
-TEST(a_change_of_members_is_undone_though_the_members_before_are_compacted)
+TEST(membership_change_is_rolled_back_after_the_previous_configuration_was_compacted)
 {
     struct rig *rig = rig_new(2, 0, 0);
     raft_set_snapshot_threshold(&rig->raft, 20);
     raft_set_snapshot_trailing(&rig->raft, 5);
     hear_entries(rig, 2, 1, 1, 1, 40, 2);
-    written(rig, 0);
+    wait_for_write(rig, 0);
     hear_entries(rig, 2, 41, 2, 41, 0, 0);
     CHECK(loop_until(&rig->loop, is_compacted, rig, TEST_PATIENCE_MS));
     hear_change(rig, 41, 2);
-    written(rig, rig->written);
+    wait_for_write(rig, rig->written);
     CHECK_INT(rig->raft.configuration.n, 4);
     hear_entries(rig, 3, 41, 2, 41, 1, 3);
     CHECK_INT(rig->raft.configuration.n, 3);
     rig_free(rig);
 }
 
-TEST(a_change_of_members_is_undone_after_a_restart)
+TEST(membership_change_is_rolled_back_after_a_restart)
 {
     struct rig *rig = rig_new(2, 0, 0);
     hear_change(rig, 1, 1);
-    written(rig, 0);
+    wait_for_write(rig, 0);
     rig_stop(rig);
     rig_start(rig);
     CHECK_INT(rig->raft.configuration.n, 4);
@@ -530,16 +536,17 @@ TEST(a_change_of_members_is_undone_after_a_restart)
     rig_free(rig);
 }
 
-TEST(who_has_a_newer_snapshot_than_its_leader_follows_from_there)
+TEST(follower_with_a_newer_snapshot_than_the_leader_resumes_from_its_snapshot)
 {
     struct rig *rig = rig_new(2, 0, 0);
     hear_snapshot(rig);
     store_snapshot(rig);
-    hear_entries(rig, 3, 46, 2, 46, 2, 2);           /* it has a snapshot up to 46, and knows of nothing here but that */
+    /* The new leader sends entries after index 46, which the local snapshot already covers. */
+    hear_entries(rig, 3, 46, 2, 46, 2, 2);
     CHECK_INT(rig->sent.append_entries_result.rejected, 0);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 50);
     hear_entries(rig, 3, 46, 2, 46, 6, 2);
-    written(rig, 0);
+    wait_for_write(rig, 0);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 52);
     rig_free(rig);
 }

@@ -1,4 +1,4 @@
-/* Leaders that go, and groups without a majority. */
+/* Tests leader failure, leadership transfer and loss of quorum. */
 #include <string.h>
 
 #include "raft/replog_internal.h"
@@ -63,7 +63,7 @@ static void settle(struct cluster *cluster)
         INVARIANT(cluster_wait(cluster, peers_are_reachable, &cluster->nodes[i]));
 }
 
-/* The followers of this leader would wait very long before they ask for votes by themselves. */
+/* Restarts the followers with an election timeout of 15 seconds. */
 static void make_patient(struct cluster *cluster, struct node *leader)
 {
     cluster->election_ms = 15000;
@@ -88,15 +88,15 @@ TEST(a_closed_leader_is_replaced_long_before_the_election_timeout)
     node_close(old);
     struct node *new = cluster_wait_leader(&cluster);
     uint64_t took_ms = uv_now(&cluster.loop) - started_ms;
-    if (took_ms >= cluster.election_ms - cluster.heartbeat_ms) test_fail(__FILE__, __LINE__, "it took %u ms", (unsigned)took_ms);
+    if (took_ms >= cluster.election_ms - cluster.heartbeat_ms) test_fail(__FILE__, __LINE__, "the election took %u ms", (unsigned)took_ms);
     CHECK(new != old);
-    CHECK_INT(new->commands, 1);                     /* announced: the barrier has applied what was before */
+    CHECK_INT(new->commands, 1); /* A new leader is announced only after it has applied all earlier entries. */
     CHECK_INT(node_propose(new, "after", 5, &outcome), 0);
     CHECK(cluster_wait_equal(&cluster));
     cluster_free(&cluster);
 }
 
-TEST(who_does_not_know_yet_that_it_votes_gives_its_vote_when_the_leader_is_gone)
+TEST(node_votes_before_it_has_received_its_own_promotion)
 {
     struct cluster cluster;
     cluster_init(&cluster, 3);
@@ -104,14 +104,15 @@ TEST(who_does_not_know_yet_that_it_votes_gives_its_vote_when_the_leader_is_gone)
     struct node *leader = cluster_leader(&cluster), *late = leader == &cluster.nodes[0] ? &cluster.nodes[1] : &cluster.nodes[0];
     struct raft_configuration *members = &late->log->raft.configuration;
     for (unsigned i = 0; i < members->n; i++)
-        if (members->servers[i].id == late->log->raft.id) members->servers[i].role = RAFT_STANDBY;      /* the entry that changes it is on its way */
+        /* Pretend that the entry that promotes this node is still in flight. */
+        if (members->servers[i].id == late->log->raft.id) members->servers[i].role = RAFT_STANDBY;
     node_close(leader);
     struct node *next = cluster_wait_leader(&cluster);
     CHECK(next != leader && next != late);
     cluster_free(&cluster);
 }
 
-TEST(wrong_evidence_keeps_the_leader)
+TEST(false_failure_report_does_not_depose_the_leader)
 {
     struct cluster cluster;
     cluster_init(&cluster, 3);
@@ -119,7 +120,8 @@ TEST(wrong_evidence_keeps_the_leader)
     struct node *leader = cluster_leader(&cluster), *follower = cluster_follower(&cluster);
     struct replog_status before, after;
     replog_status(leader->log, &before);
-    replog_peers_on_gone(follower->log, leader->id);     /* a lie, to one of two followers: nobody else grants its pre-vote */
+    /* Only one follower gets the false report, so its pre-vote fails. */
+    replog_peers_on_gone(follower->log, leader->id);
     cluster_run_ms(&cluster, 600);
     CHECK(cluster_wait(&cluster, all_name_one_leader, &cluster));
     CHECK(cluster_leader(&cluster) == leader);
@@ -149,7 +151,7 @@ TEST(leadership_is_handed_over_on_request)
     cluster_free(&cluster);
 }
 
-TEST(a_transfer_to_nobody_fails_once)
+TEST(leadership_transfer_without_a_target_fails_once)
 {
     struct cluster cluster;
     struct outcome outcome = { 0 };
@@ -171,7 +173,7 @@ TEST(a_transfer_to_nobody_fails_once)
     cluster_free(&cluster);
 }
 
-TEST(a_leader_without_a_majority_answers_unknown_and_steps_down)
+TEST(leader_without_a_quorum_times_out_proposals_and_steps_down)
 {
     struct cluster cluster;
     struct outcome outcome = { 0 };
@@ -195,7 +197,7 @@ TEST(a_leader_without_a_majority_answers_unknown_and_steps_down)
     cluster_free(&cluster);
 }
 
-TEST(a_proposal_of_a_leader_that_closes_is_answered_once)
+TEST(closing_the_leader_completes_a_pending_proposal_once)
 {
     struct cluster cluster;
     struct outcome outcome = { 0 };
@@ -209,7 +211,7 @@ TEST(a_proposal_of_a_leader_that_closes_is_answered_once)
     cluster_free(&cluster);
 }
 
-TEST(a_leader_that_closes_with_many_writes_waiting_answers_each_once)
+TEST(closing_the_leader_completes_each_queued_proposal_once)
 {
     struct cluster cluster;
     struct outcome outcomes[64] = { 0 };
@@ -224,7 +226,7 @@ TEST(a_leader_that_closes_with_many_writes_waiting_answers_each_once)
     cluster_free(&cluster);
 }
 
-TEST(peers_show_who_is_reachable_and_how_far_they_are)
+TEST(peer_status_shows_reachability_and_match_index)
 {
     struct cluster cluster;
     struct outcome outcome;
@@ -234,7 +236,8 @@ TEST(peers_show_who_is_reachable_and_how_far_they_are)
     struct node *leader = cluster_leader(&cluster), *follower = cluster_follower(&cluster);
     CHECK_INT(node_propose(leader, "x", 1, &outcome), 0);
     CHECK(cluster_wait_equal(&cluster));
-    CHECK(cluster_wait(&cluster, peers_have_all, leader));       /* a follower may apply before its answer is here */
+    /* A follower may apply an entry before its response reaches the leader. */
+    CHECK(cluster_wait(&cluster, peers_have_all, leader));
     CHECK(cluster_wait(&cluster, is_in_contact, leader));
     CHECK_INT(replog_peers(leader->log, peers, NODES_MAX), 2);
     CHECK_INT(peers[0].match_index, outcome.index);
@@ -248,7 +251,7 @@ TEST(peers_show_who_is_reachable_and_how_far_they_are)
     cluster_free(&cluster);
 }
 
-TEST(a_barrier_waits_for_what_was_proposed_before)
+TEST(barrier_waits_for_earlier_proposals)
 {
     struct cluster cluster;
     struct outcome proposed = { 0 }, barrier = { 0 };

@@ -1,3 +1,4 @@
+/* Implements the in-memory disk for fault injection. */
 #include "tests/unit/raft/fake_disk.h"
 
 #include <errno.h>
@@ -29,7 +30,7 @@ static struct fake_file *free_place(struct fake_disk *d)
     UNREACHABLE();
 }
 
-/* What is under its name on disk stays there until the names are synced. */
+/* Removes the file's name. A power failure can undo the removal until the directory is synced. */
 static void unlink_file(struct fake_file *file)
 {
     file->name[0] = '\0';
@@ -174,7 +175,8 @@ void fake_disk_copy(struct fake_disk *to, const struct fake_disk *from)
     }
 }
 
-/* Each sector that differs is the old or the new one. A length that was not synced may be either, too. */
+/* Applies a power failure to one file. Each unsynced sector, and the file length, randomly keeps its old or new
+ * value. */
 static void settle(struct fake_file *f, struct rng *rng)
 {
     size_t length = rng_below(rng, 2) == 0 ? f->durable_length : f->length;
@@ -194,7 +196,9 @@ static void settle(struct fake_file *f, struct rng *rng)
 
 void fake_disk_cut_power(struct fake_disk *d, struct rng *rng)
 {
-    bool has_names = rng_below(rng, 2) == 0;         /* of the last changes all or none: a journal keeps them in order */
+    /* Unsynced directory changes all survive or are all lost, because a journaling file system does not reorder
+     * them. */
+    bool has_names = rng_below(rng, 2) == 0;
     for (unsigned i = 0; i < FAKE_FILES_MAX; i++) {
         struct fake_file *f = &d->files[i];
         if (!has_names) memcpy(f->name, f->durable_name, sizeof f->name);

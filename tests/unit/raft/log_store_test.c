@@ -1,6 +1,5 @@
-/* What a voter keeps on disk, against a model: power cuts at every call, every byte damaged, files gone, and calls that fail. The one
- * thing that must never happen: entries or votes that were acknowledged are missing, and the store says that all is well.
- * STORE_SEEDS=1000 is a campaign. */
+/* Compares the log store with a model under power failures, I/O errors, corruption and missing files. The store must
+ * never lose an acknowledged entry or vote without reporting it. Set STORE_SEEDS=1000 for a longer run. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -15,24 +14,24 @@
 #define ENTRIES_MAX 512
 #define FILE_BYTES 2048
 
-struct model {                           /* what was acknowledged */
-    uint64_t terms[ENTRIES_MAX];         /* of entry i; the payload follows from term and index */
+struct model { /* The data that the store has acknowledged. */
+    uint64_t terms[ENTRIES_MAX]; /* Term of each entry. Payloads are derived from the term and the index. */
     uint64_t last;
-    uint64_t snapshot;                   /* the newest */
+    uint64_t snapshot; /* Index of the newest snapshot. */
     uint64_t term, vote;
 };
 
-struct session {                         /* a process and its disk */
+struct session { /* A log store with its disk and its model. */
     struct fake_disk disk;
     struct log_store store;
     struct model model;
-    uint64_t pending;                    /* entries from here on may have been replaced by a step that failed */
+    uint64_t pending; /* First index that a failed operation may have overwritten. */
     struct rng rng;
     uint64_t term;
     bool has_failed;
 };
 
-/* ---- payloads ---- */
+/* ---- Payloads ---- */
 
 static size_t payload_of(uint8_t out[128], uint64_t term, uint64_t index)
 {
@@ -47,7 +46,7 @@ static void founders(struct raft_configuration *out)
     INVARIANT(raft_configuration_add(out, NODE, "seven:1", RAFT_VOTER) == 0 && raft_configuration_add(out, 8, "eight:1", RAFT_VOTER) == 0);
 }
 
-/* ---- steps, as log_io does them; false: the disk failed, nothing is acknowledged ---- */
+/* ---- Store operations, as performed by log_io (each returns false if the disk failed) ---- */
 
 static bool append(struct session *s, uint64_t term, unsigned count)
 {
@@ -111,7 +110,7 @@ static bool step(struct session *s)
     s->pending = UINT64_MAX;
     switch (rng_below(&s->rng, 12)) {
     case 0: return vote(s, ++s->term, rng_below(&s->rng, 3));
-    case 1:                              /* a new leader replaces the end, which was never committed */
+    case 1: /* A new leader replaces the uncommitted tail of the log. */
         if (s->model.last < s->model.snapshot + 3) return true;
         if (!vote(s, ++s->term, 0)) return false;
         log_store_truncate(&s->store, s->model.last - 1);
@@ -122,7 +121,7 @@ static bool step(struct session *s)
     }
 }
 
-/* ---- starting, and what must be there ---- */
+/* ---- Loading and verification ---- */
 
 static void free_loaded(struct log_loaded *loaded)
 {
@@ -140,7 +139,7 @@ static int start(struct session *s, struct log_loaded *loaded, struct text_build
     return log_store_load(&s->store, loaded, why);
 }
 
-/* "" or what is missing of `model`. */
+/* Describes the first item of `model` that the loaded store lacks. Returns "" if nothing is missing. */
 static const char *missing(const struct log_loaded *loaded, const struct log_store *store, const struct model *model, uint64_t pending)
 {
     static char text[96];
@@ -192,7 +191,7 @@ static void run(struct session *s, unsigned steps)
     for (unsigned i = 0; i < steps && !s->has_failed && s->model.last < ENTRIES_MAX - 16; i++) s->has_failed = !step(s);
 }
 
-/* ---- tests ---- */
+/* ---- Tests ---- */
 
 static bool survives(uint64_t seed, unsigned call, bool is_power_cut, bool *is_done)
 {
@@ -205,17 +204,18 @@ static bool survives(uint64_t seed, unsigned call, bool is_power_cut, bool *is_d
     s->disk.fails_at = call;
     run(s, 60);
     *is_done = !s->has_failed;
-    for (unsigned round = 0; round < 2 && lost[0] == '\0'; round++) {        /* and goes on, and starts once more */
+    /* Restart twice, with further operations in between. */
+    for (unsigned round = 0; round < 2 && lost[0] == '\0'; round++) {
         log_store_close(&s->store);
         s->disk.fails_at = 0;
         if (is_power_cut && round == 0) fake_disk_cut_power(&s->disk, &s->rng);
         if (start(s, &loaded, &why) != 0) lost = text_builder_cstr(&why);
         else lost = missing(&loaded, &s->store, &s->model, s->has_failed ? s->pending : UINT64_MAX);
-        if (lost[0] == '\0' && log_store_is_behind(&s->store)) lost = "nothing, but the store says so: something";
-        if (lost[0] != '\0') fprintf(stderr, "seed %llu, %s at call %u, start %u: %s is missing\n", (unsigned long long)seed,
+        if (lost[0] == '\0' && log_store_is_behind(&s->store)) lost = "none, but the store reports lost entries";
+        if (lost[0] != '\0') fprintf(stderr, "seed %llu, %s at call %u, restart %u, missing data: %s\n", (unsigned long long)seed,
                                      is_power_cut ? "power cut" : "failure", call, round + 1, lost);
         free_loaded(&loaded);
-        /* What was being done is done, or not: the model goes on from what is there. */
+        /* A failed operation may or may not have taken effect, so the model cannot be used further. */
         if (s->has_failed) break;
         run(s, 5);
     }
@@ -234,17 +234,17 @@ static void try_all_calls(bool is_power_cut)
     }
 }
 
-TEST(a_power_cut_at_any_call_loses_nothing_acknowledged)
+TEST(power_failure_at_any_operation_loses_no_acknowledged_data)
 {
     try_all_calls(true);
 }
 
-TEST(a_call_that_fails_loses_nothing_acknowledged)
+TEST(io_error_at_any_operation_loses_no_acknowledged_data)
 {
     try_all_calls(false);
 }
 
-/* Loads a damaged copy. False: something is missing, and the store says that all is well. */
+/* Loads a corrupted copy of the store. Returns false if data is missing and the store does not report it. */
 static bool is_noticed(struct session *s, struct fake_disk *damaged, const char *how, const char *name, size_t at)
 {
     struct log_loaded loaded = { 0 };
@@ -254,7 +254,7 @@ static bool is_noticed(struct session *s, struct fake_disk *damaged, const char 
     rng_init(&copy.rng, 1);
     int rc = start(&copy, &loaded, &why);
     const char *lost = rc == 0 && !log_store_is_behind(&copy.store) ? missing(&loaded, &copy.store, &s->model, UINT64_MAX) : "";
-    if (lost[0] != '\0') fprintf(stderr, "%s %s at byte %zu: %s is missing, and nothing is said\n", how, name, at, lost);
+    if (lost[0] != '\0') fprintf(stderr, "%s %s at byte %zu: %s is missing, but the store reported no loss\n", how, name, at, lost);
     free_loaded(&loaded);
     text_builder_free(&why);
     log_store_close(&copy.store);
@@ -273,9 +273,9 @@ static void check_damage(uint64_t seed, size_t stride)
             struct fake_disk damaged;
             fake_disk_copy(&damaged, &s->disk);
             struct fake_file *hurt = &damaged.files[file - s->disk.files];
-            const char *how = "a bit of";
+            const char *how = "flipped a bit in";
             if (at < file->length) hurt->data[at] ^= (uint8_t)(1u << (at % 8));
-            else if (at == file->length) how = "cut", hurt->length /= 2;
+            else if (at == file->length) how = "truncated", hurt->length /= 2;
             else if (at == file->length + 1) how = "zeroed", memset(hurt->data, 0, hurt->length);
             else how = "removed", hurt->name[0] = '\0';
             bool is_good = is_noticed(s, &damaged, how, file->name, at);
@@ -288,12 +288,12 @@ static void check_damage(uint64_t seed, size_t stride)
     free(s);
 }
 
-TEST(whatever_is_damaged_is_noticed_or_does_not_matter)
+TEST(corruption_is_detected_or_harmless)
 {
     for (uint64_t seed = 1; seed <= test_setting("STORE_SEEDS", TEST_MANY(6, 1)); seed++) check_damage(seed, TEST_MANY(3, 17));
 }
 
-TEST(a_copy_that_was_made_while_the_store_was_open_and_is_written_over_it_is_refused)
+TEST(store_overwritten_with_an_older_live_copy_is_rejected)
 {
     struct fake_disk *disk = mem_alloc(sizeof *disk), *older = mem_alloc(sizeof *older);
     struct vote_file votes;
@@ -311,7 +311,8 @@ TEST(a_copy_that_was_made_while_the_store_was_open_and_is_written_over_it_is_ref
             int file = disk->disk.open(disk, from->name, fake_disk_find(disk, from->name, 0) == NULL);
             CHECK_INT(disk->disk.write(disk, file, from->data, from->length, 0), 0);
         }
-        CHECK_INT(vote_file_open(&votes, &disk->disk, 1, false, &why), promise == 0 ? 0 : ERR_CONFLICT);         /* 0: it has forgotten nothing */
+        /* The copy is accepted only if no vote or entry was recorded after it was made. */
+        CHECK_INT(vote_file_open(&votes, &disk->disk, 1, false, &why), promise == 0 ? 0 : ERR_CONFLICT);
         vote_file_close(&votes);
         fake_disk_free(older);
         fake_disk_free(disk);

@@ -1,4 +1,4 @@
-/* Groups that begin, grow and shrink, and members that lose their disk. */
+/* Tests bootstrap, membership changes and the recovery of members that lost their disk. */
 #include <stdlib.h>
 #include <unistd.h>
 
@@ -43,7 +43,7 @@ static void want(struct cluster *cluster, unsigned count, unsigned removed)
         if (cluster->nodes[i].log != NULL) replog_want_members(cluster->nodes[i].log, members, count);
 }
 
-TEST(a_new_group_begins_when_all_its_members_are_there)
+TEST(new_cluster_bootstraps_when_all_members_are_up)
 {
     struct cluster cluster;
     cluster_init(&cluster, 3);
@@ -57,13 +57,14 @@ TEST(a_new_group_begins_when_all_its_members_are_there)
     cluster_free(&cluster);
 }
 
-TEST(a_member_that_has_lost_its_disk_comes_back_by_itself)
+TEST(wiped_member_rejoins_automatically)
 {
     struct cluster cluster;
     cluster_init(&cluster, 3);
     struct node *leader = cluster_found(&cluster);
     for (unsigned i = 0; i < 50; i++) CHECK_INT(node_propose(leader, &i, sizeof i, NULL), 0);
-    for (unsigned i = 0; i < 3; i++) {                       /* one after the other, the first one too, which would begin a group if it were new */
+    /* Wipe each node in turn. Node 1 must rejoin instead of bootstrapping a new cluster. */
+    for (unsigned i = 0; i < 3; i++) {
         node_close(&cluster.nodes[i]);
         node_wipe(&cluster.nodes[i]);
         (void)cluster_wait_leader(&cluster);
@@ -74,7 +75,7 @@ TEST(a_member_that_has_lost_its_disk_comes_back_by_itself)
     cluster_free(&cluster);
 }
 
-TEST(who_has_lost_its_disk_elects_nobody_who_lacks_what_it_had_acknowledged)
+TEST(wiped_member_does_not_help_elect_an_outdated_leader)
 {
     struct cluster cluster;
     cluster_init(&cluster, 3);
@@ -96,14 +97,14 @@ TEST(who_has_lost_its_disk_elects_nobody_who_lacks_what_it_had_acknowledged)
     cluster_free(&cluster);
 }
 
-/* Another one leads, whose group it is not in. */
+/* Returns true once another node leads a Raft cluster of the remaining four voters. */
 static bool has_left(void *node)
 {
     struct node *leader = cluster_leader(((struct node *)node)->cluster);
     return leader != NULL && leader != node && voters_of(leader) == 4;
 }
 
-TEST(one_grows_to_five_and_goes_on_without_the_first)
+TEST(cluster_grows_from_one_to_five_members_and_removes_the_first)
 {
     struct cluster cluster;
     uint32_t number = 0;
@@ -120,9 +121,9 @@ TEST(one_grows_to_five_and_goes_on_without_the_first)
         for (unsigned i = 0; i < 10; i++, number++) CHECK_INT(node_propose(first, &number, sizeof number, NULL), 0);
         CHECK(wait_voters(&cluster, count));
     }
-    want(&cluster, 5, 1);                                    /* it leads: another one must before it can go */
+    want(&cluster, 5, 1); /* Node 1 is the leader, so it must transfer leadership before it is removed. */
     CHECK(cluster_wait(&cluster, has_left, first));
-    node_close(first);                                       /* nobody tells who has left: it is refused, and says so */
+    node_close(first); /* A removed node is not notified. It only logs that its connections are rejected. */
     CHECK(wait_voters(&cluster, 4));
     struct node *leader = cluster_wait_leader(&cluster);
     CHECK_INT(node_propose(leader, &number, sizeof number, NULL), 0);
@@ -131,7 +132,7 @@ TEST(one_grows_to_five_and_goes_on_without_the_first)
     cluster_free(&cluster);
 }
 
-TEST(a_second_process_with_the_number_of_a_member_is_refused)
+TEST(second_process_with_a_member_id_is_rejected)
 {
     struct cluster cluster;
     struct text_builder directory = { 0 };
@@ -153,7 +154,7 @@ TEST(a_second_process_with_the_number_of_a_member_is_refused)
     cluster_free(&cluster);
 }
 
-/* ---- the decision ---- */
+/* ---- Choosing the next membership change ---- */
 
 #define VIEWS 5
 
@@ -164,12 +165,12 @@ static void check_step(struct member_view views[VIEWS], enum member_step step, u
     CHECK_INT(got, number);
 }
 
-TEST(changes_come_one_at_a_time_the_most_urgent_first)
+TEST(membership_changes_run_one_at_a_time_in_priority_order)
 {
     struct member_view views[VIEWS] = { [1] = { .id = 1, .role = RAFT_VOTER, .is_wanted = true }, [2] = { .is_wanted = true } };
-    check_step(views, MEMBER_STEP_NONE, 0);                  /* it is not there */
+    check_step(views, MEMBER_STEP_NONE, 0); /* Node 2 is not connected. */
     views[2].present = 2;
-    check_step(views, MEMBER_STEP_NONE, 0);                  /* it belongs to another group */
+    check_step(views, MEMBER_STEP_NONE, 0); /* Node 2 has the log of another cluster. */
     views[2].is_blank = true;
     check_step(views, MEMBER_STEP_ADD, 2);
     views[2].id = 2;
@@ -179,11 +180,11 @@ TEST(changes_come_one_at_a_time_the_most_urgent_first)
     views[2].role = RAFT_STANDBY;
     check_step(views, MEMBER_STEP_ADD, 3);
     views[2].is_caught_up = views[2].is_spare = true;
-    check_step(views, MEMBER_STEP_ADD, 3);                   /* until a person promotes it */
+    check_step(views, MEMBER_STEP_ADD, 3); /* A spare is not promoted until an operator requests it. */
     views[2].is_spare = false;
     check_step(views, MEMBER_STEP_PROMOTE, 2);
     views[2].role = RAFT_VOTER;
-    views[2].present = 1 << 16 | 2;                          /* another one, on a new disk */
+    views[2].present = 1 << 16 | 2; /* Node 2 has reconnected with a new disk, and therefore a new Raft id. */
     check_step(views, MEMBER_STEP_REMOVE, 2);
     views[2].is_blank = false;
     views[1].is_removed = true;

@@ -1,10 +1,10 @@
-/* Bootstrap, agreement, restart: what every node must do on an ordinary day. */
+/* Tests bootstrap, replication and restart of the replicated log without faults. */
 #include <string.h>
 
 #include "tests/unit/raft/cluster.h"
 #include "tests/unit/test.h"
 
-TEST(a_group_of_one_elects_itself_at_once_and_applies)
+TEST(single_node_elects_itself_and_applies_commands)
 {
     struct cluster cluster;
     struct outcome outcome;
@@ -27,7 +27,7 @@ TEST(a_group_of_one_elects_itself_at_once_and_applies)
     cluster_free(&cluster);
 }
 
-TEST(the_result_of_the_machine_reaches_the_proposer)
+TEST(state_machine_result_is_returned_to_the_proposer)
 {
     struct cluster cluster;
     struct outcome outcome;
@@ -38,7 +38,7 @@ TEST(the_result_of_the_machine_reaches_the_proposer)
     cluster_free(&cluster);
 }
 
-TEST(a_group_of_one_remembers_everything_after_a_restart)
+TEST(single_node_keeps_its_state_across_a_restart)
 {
     struct cluster cluster;
     cluster_init(&cluster, 1);
@@ -54,8 +54,8 @@ TEST(a_group_of_one_remembers_everything_after_a_restart)
     cluster_free(&cluster);
 }
 
-#define COMMANDS 60u                     /* so many that waits for heartbeats add up to more than a busy machine does */
-TEST(followers_apply_when_the_leader_has_committed_and_do_not_wait_for_the_next_heartbeat)
+#define COMMANDS 60u /* Enough commands that heartbeat waits would outweigh the delays of a busy machine. */
+TEST(followers_apply_commits_without_waiting_for_a_heartbeat)
 {
     struct cluster cluster;
     cluster_init(&cluster, 3);
@@ -63,7 +63,7 @@ TEST(followers_apply_when_the_leader_has_committed_and_do_not_wait_for_the_next_
     cluster.election_ms = 4000;
     struct node *leader = cluster_found(&cluster);
     CHECK(leader != NULL);
-    CHECK_INT(node_propose(leader, "first", 5, NULL), 0);      /* the followers are in step from here */
+    CHECK_INT(node_propose(leader, "first", 5, NULL), 0); /* Bring the followers up to date before measuring. */
     CHECK(cluster_wait_equal(&cluster));
     uint64_t began_ms = uv_now(&cluster.loop);
     for (unsigned i = 0; i < COMMANDS; i++) {
@@ -71,7 +71,8 @@ TEST(followers_apply_when_the_leader_has_committed_and_do_not_wait_for_the_next_
         CHECK(cluster_wait_equal(&cluster));
     }
     uint64_t took_ms = uv_now(&cluster.loop) - began_ms;
-    if (took_ms >= COMMANDS * 400 / 2) test_fail(__FILE__, __LINE__, "they took %u ms", (unsigned)took_ms);      /* with a wait for each: 59 x 400 */
+    /* Waiting for heartbeats would take about 400 ms per command. */
+    if (took_ms >= COMMANDS * 400 / 2) test_fail(__FILE__, __LINE__, "replicating the commands took %u ms", (unsigned)took_ms);
     cluster_free(&cluster);
 }
 
@@ -91,7 +92,7 @@ TEST(three_nodes_agree_and_a_follower_refuses_proposals)
     cluster_free(&cluster);
 }
 
-TEST(all_nodes_restarted_keep_everything)
+TEST(state_survives_a_restart_of_all_nodes)
 {
     struct cluster cluster;
     cluster_init(&cluster, 3);

@@ -1,4 +1,4 @@
-/* What is on disk: whose it is, what happens when it is damaged, and how nodes that were away catch up. */
+/* Tests data directory ownership, snapshots, follower catch-up and the handling of disk errors and corruption. */
 #include <fcntl.h>
 #include <signal.h>
 #include <stdio.h>
@@ -27,7 +27,7 @@ static bool says(const struct text_builder *why, const char *what)
     return strstr(text_builder_cstr(why), what) != NULL;
 }
 
-TEST(the_data_directory_is_for_its_owner_only)
+TEST(data_directory_has_mode_0700)
 {
     struct cluster cluster;
     struct stat info;
@@ -47,12 +47,12 @@ TEST(a_directory_of_another_node_is_refused)
     for (unsigned i = 0; i < 3; i++) node_close(&cluster.nodes[i]);
     mem_replace(&cluster.nodes[0].directory, cluster.nodes[1].directory);
     CHECK_INT(node_open(&cluster.nodes[0], &why), ERR_CONFLICT);
-    CHECK(says(&why, "belongs to node 2, this is node 1"));
+    CHECK(says(&why, "belongs to node 2, but this is node 1"));
     text_builder_free(&why);
     cluster_free(&cluster);
 }
 
-TEST(a_directory_with_other_things_in_it_is_refused)
+TEST(directory_with_unrelated_files_is_rejected)
 {
     struct cluster cluster;
     struct text_builder why = { 0 };
@@ -60,13 +60,13 @@ TEST(a_directory_with_other_things_in_it_is_refused)
     char *file = path_in(&cluster.nodes[0], "letter");
     CHECK(mkdir(cluster.nodes[0].directory, 0700) == 0 && close(open(file, O_CREAT | O_WRONLY, 0600)) == 0);
     CHECK_INT(node_open(&cluster.nodes[0], &why), ERR_CONFLICT);
-    CHECK(says(&why, "neither empty nor the data directory of a node"));
+    CHECK(says(&why, "is not empty and is not a perun data directory"));
     free(file);
     text_builder_free(&why);
     cluster_free(&cluster);
 }
 
-TEST(a_second_opener_of_a_directory_is_refused)
+TEST(data_directory_cannot_be_opened_twice)
 {
     struct cluster cluster;
     struct text_builder why = { 0 };
@@ -79,7 +79,7 @@ TEST(a_second_opener_of_a_directory_is_refused)
     cluster_free(&cluster);
 }
 
-TEST(a_used_log_that_vanished_is_refused)
+TEST(used_data_directory_with_a_missing_log_is_rejected)
 {
     struct cluster cluster;
     struct text_builder why = { 0 };
@@ -90,7 +90,7 @@ TEST(a_used_log_that_vanished_is_refused)
     char *log = path_in(&cluster.nodes[0], "raft"), *aside = path_in(&cluster.nodes[0], "aside");
     CHECK_INT(rename(log, aside), 0);
     CHECK_INT(node_open(&cluster.nodes[0], &why), ERR_CORRUPT);
-    CHECK(says(&why, "is gone or incomplete"));
+    CHECK(says(&why, "is missing or incomplete"));
     free(log);
     free(aside);
     text_builder_free(&why);
@@ -129,15 +129,15 @@ TEST(a_sole_voter_that_has_lost_entries_does_not_start_and_names_the_file)
     int rc = node_open(node, &why);
     CHECK_INT(rc, ERR_CORRUPT);
     CHECK(says(&why, segment));
-    CHECK(says(&why, "must not vote"));
-    cluster_run_ms(&cluster, 50);                    /* its handles close by themselves */
+    CHECK(says(&why, "is damaged and cannot be used"));
+    cluster_run_ms(&cluster, 50); /* Let the handles from the failed open finish closing. */
     free(segment);
     text_builder_free(&why);
     text_builder_free(&path);
     cluster_free(&cluster);
 }
 
-TEST(a_port_in_use_is_said)
+TEST(port_in_use_is_reported)
 {
     struct cluster cluster;
     struct text_builder why = { 0 };
@@ -155,7 +155,7 @@ TEST(a_port_in_use_is_said)
     cluster_free(&cluster);
 }
 
-TEST(bad_options_are_refused_with_a_sentence)
+TEST(invalid_options_are_rejected_with_a_message)
 {
     uv_loop_t loop;
     struct text_builder why = { 0 };
@@ -183,7 +183,7 @@ TEST(bad_options_are_refused_with_a_sentence)
     CHECK_INT(uv_loop_close(&loop), 0);
 }
 
-TEST(a_log_in_memory_works_and_leaves_nothing)
+TEST(in_memory_log_is_empty_after_a_restart)
 {
     struct cluster cluster;
     cluster_init(&cluster, 1);
@@ -199,12 +199,12 @@ TEST(a_log_in_memory_works_and_leaves_nothing)
     cluster_free(&cluster);
 }
 
-TEST(commands_up_to_the_limit_are_replicated_and_survive_and_larger_ones_are_refused)
+TEST(maximum_size_commands_are_persisted_and_larger_commands_are_rejected)
 {
     struct cluster cluster;
     struct outcome outcome = { 0 };
     cluster_init(&cluster, 3);
-    cluster.election_ms = 3000;                      /* three nodes write megabytes on the loop of one thread */
+    cluster.election_ms = 3000; /* Three nodes handle megabytes of data on one thread, which delays heartbeats. */
     struct node *leader = cluster_found(&cluster);
     uint8_t *big = mem_zalloc(LIMIT_COMMAND_BYTES_MAX + 1);
     for (size_t i = 0; i < LIMIT_COMMAND_BYTES_MAX; i++) big[i] = (uint8_t)(i * 7 + 1);
@@ -213,7 +213,7 @@ TEST(commands_up_to_the_limit_are_replicated_and_survive_and_larger_ones_are_ref
     struct node *follower = cluster_follower(&cluster);
     node_close(follower);
     for (unsigned i = 0; i < 5; i++) CHECK_INT(node_propose(leader, big, LIMIT_COMMAND_BYTES_MAX - i, NULL), 0);
-    CHECK_INT(node_open(follower, NULL), 0);         /* gets 20 MiB in one message */
+    CHECK_INT(node_open(follower, NULL), 0); /* The follower must catch up on 20 MiB of entries at once. */
     CHECK(cluster_wait_equal(&cluster));
     CHECK_INT(follower->commands, 5);
     uint64_t hash = leader->hash;
@@ -244,7 +244,7 @@ TEST(commands_of_every_length_survive_a_restart)
     cluster_free(&cluster);
 }
 
-TEST(a_follower_that_was_away_catches_up_by_the_log)
+TEST(restarted_follower_catches_up_from_the_log)
 {
     struct cluster cluster;
     cluster_init(&cluster, 3);
@@ -273,7 +273,8 @@ static bool have_snapshots(const struct cluster *cluster, uint64_t index)
     return true;
 }
 
-/* Until every open node has one of `index` or later. Returns how many commands that took: snapshots are written beside the loop. */
+/* Proposes commands until every running node has a snapshot at `index` or later. Returns the number of commands, which
+ * varies because snapshots are written in the background. */
 static uint64_t propose_until_snapshots(struct node *leader, uint64_t index)
 {
     uint64_t proposed = 0;
@@ -281,7 +282,7 @@ static uint64_t propose_until_snapshots(struct node *leader, uint64_t index)
     return proposed;
 }
 
-TEST(a_follower_that_was_away_too_long_catches_up_by_a_snapshot)
+TEST(follower_catches_up_from_a_snapshot_after_log_compaction)
 {
     struct cluster cluster;
     struct replog_status status;
@@ -289,21 +290,22 @@ TEST(a_follower_that_was_away_too_long_catches_up_by_a_snapshot)
     cluster.snapshot_threshold = 16;
     struct node *leader = cluster_found(&cluster), *follower = cluster_follower(&cluster);
     uint64_t proposed = 0;
-    for (unsigned i = 0; i < 10 && follower->restores == 0; i++) {       /* again if messages from before still held all it had missed */
+    /* Retry if queued messages let the follower catch up without a snapshot. */
+    for (unsigned i = 0; i < 10 && follower->restores == 0; i++) {
         node_close(follower);
         proposed += propose_until_snapshots(leader, proposed + 100);
         CHECK_INT(node_open(follower, NULL), 0);
         CHECK(cluster_wait_equal(&cluster));
         CHECK_INT(follower->commands, proposed);
     }
-    CHECK(follower->restores > 0);                   /* more than one may have waited for the connection */
+    CHECK(follower->restores > 0); /* Several snapshots may have been queued for the follower. */
     replog_status(follower->log, &status);
     CHECK(status.snapshot_index > 16);
     CHECK(status.applied_term > 0);
     cluster_free(&cluster);
 }
 
-TEST(a_restart_begins_at_the_last_snapshot)
+TEST(restart_restores_the_latest_snapshot)
 {
     struct cluster cluster;
     cluster_init(&cluster, 1);
@@ -326,8 +328,8 @@ static bool writes_no_snapshot(void *node)
     return ((struct node *)node)->log->raft.snapshot.pending.term == 0;
 }
 
-/* Each snapshot is awaited: how many commands would come while it is written depends on the machine. */
-TEST(large_commands_do_not_stay_in_memory_until_there_are_thousands)
+/* The test waits for each snapshot to finish, so that the result does not depend on the speed of the machine. */
+TEST(large_commands_trigger_early_snapshots)
 {
     static char command[512 << 10];
     enum { BETWEEN_SNAPSHOTS = 32, TRAILING = 64 };
@@ -357,7 +359,7 @@ static bool has_snapshot(void *node)
     return snapshot_index(node) > 0;
 }
 
-TEST(commands_are_applied_while_a_snapshot_of_before_is_written)
+TEST(commands_are_applied_while_a_snapshot_is_being_written)
 {
     struct cluster cluster;
     cluster_init(&cluster, 1);
@@ -400,7 +402,7 @@ TEST(a_log_is_closed_while_a_snapshot_is_written)
     for (unsigned i = 0; i < 30; i++) CHECK_INT(node_propose(node, &i, sizeof i, NULL), 0);
     uv_timer_init(&cluster.loop, &opener);
     opener.data = node->gate;
-    uv_timer_start(&opener, open_gate, 20, 0);       /* well after the log began to close */
+    uv_timer_start(&opener, open_gate, 20, 0); /* Unblock the snapshot after the log has started closing. */
     node_close(node);
     node->gate = NULL;
     CHECK_INT(node_open(node, NULL), 0);
@@ -409,7 +411,7 @@ TEST(a_log_is_closed_while_a_snapshot_is_written)
     cluster_free(&cluster);
 }
 
-TEST(a_snapshot_whose_writer_died_is_written_here)
+TEST(snapshot_is_written_in_process_if_the_forked_child_fails)
 {
     struct cluster cluster;
     cluster_init(&cluster, 1);
@@ -427,7 +429,7 @@ static bool is_fatal(void *arg)
     return ((struct node *)arg)->fatal != NULL;
 }
 
-/* No process may write a file beyond so many bytes: the system then refuses, as a disk does. */
+/* Sets the file size limit, so that writes beyond it fail as they would on a full disk. */
 static void limit_files(rlim_t bytes)
 {
     struct rlimit limit;
@@ -436,7 +438,7 @@ static void limit_files(rlim_t bytes)
     INVARIANT(setrlimit(RLIMIT_FSIZE, &limit) == 0);
 }
 
-TEST(a_disk_that_fails_ends_the_log_once_with_a_sentence)
+TEST(disk_error_is_fatal_and_fails_pending_proposals_once)
 {
     struct cluster cluster;
     struct outcome outcomes[2] = { 0 };
@@ -449,14 +451,14 @@ TEST(a_disk_that_fails_ends_the_log_once_with_a_sentence)
     CHECK(cluster_wait(&cluster, is_fatal, node));
     limit_files(RLIM_INFINITY);
     CHECK(strstr(node->fatal, node->directory) != NULL);
-    CHECK(strstr(node->fatal, "cannot go on") != NULL);
+    CHECK(strstr(node->fatal, "has failed") != NULL);
     CHECK(strstr(node->fatal, "File too large") != NULL);
     CHECK_INT(replog_propose(node->log, bytes_of("x", 1), 1000, outcome_done, NULL), ERR_CLOSED);
     cluster_free(&cluster);
     for (unsigned i = 0; i < 2; i++) CHECK(outcomes[i].calls == 1 && outcomes[i].status != 0);
 }
 
-/* ---- damage while it runs ---- */
+/* ---- Corruption at run time ---- */
 
 static void see_older(void *arg, const char *name)
 {
@@ -464,7 +466,7 @@ static void see_older(void *arg, const char *name)
     if (strncmp(name, "snap-", 5) == 0 && (*oldest == NULL || strcmp(name, *oldest) < 0)) mem_replace(oldest, name);
 }
 
-/* NULL: there is none. */
+/* Returns the name of the node's oldest snapshot file, or NULL. The caller frees the string. */
 static char *older_snapshot(const struct node *node)
 {
     struct disk disk;
@@ -498,7 +500,8 @@ static bool has_file(const struct node *node, const char *name)
     return has;
 }
 
-/* A snapshot begins with an entry, and not while one of before is on its way. */
+/* Proposes commands until `is_true(node)` holds. Several may be needed, because only a new entry triggers a snapshot,
+ * and only if no snapshot is in progress. */
 static bool propose_until(struct node *node, bool (*is_true)(void *node))
 {
     for (unsigned i = 0; i < 100 && !is_true(node); i++) {
@@ -508,7 +511,7 @@ static bool propose_until(struct node *node, bool (*is_true)(void *node))
     return is_true(node);
 }
 
-/* None is on its way to the disk that would remove the oldest. */
+/* Returns true if no new snapshot is due, so the oldest snapshot is not about to be deleted. */
 static bool has_all_snapshots(void *node)
 {
     struct replog_status status;
@@ -516,7 +519,8 @@ static bool has_all_snapshots(void *node)
     return status.applied_index < status.snapshot_index + ((struct node *)node)->cluster->snapshot_threshold;
 }
 
-/* Found without a restart, told, and replaced by a snapshot with the next entry; then the node starts again as if nothing had been. */
+/* Flips a bit in a file of a running node. Checks that the node reports the corruption, replaces the file with a new
+ * snapshot, and then restarts normally. */
 static void damage(struct node *node, const char *name, long offset)
 {
     char inner[16 + 40];
@@ -535,7 +539,7 @@ static void damage(struct node *node, const char *name, long offset)
     CHECK(cluster_wait_equal(cluster));
 }
 
-TEST(a_bit_that_turns_in_a_closed_file_or_a_snapshot_is_found_and_replaced)
+TEST(bit_flip_in_a_closed_log_file_or_snapshot_is_detected_and_repaired)
 {
     struct cluster cluster;
     cluster_init(&cluster, 3);
@@ -543,7 +547,7 @@ TEST(a_bit_that_turns_in_a_closed_file_or_a_snapshot_is_found_and_replaced)
     struct node *node = cluster_found(&cluster);
     for (unsigned i = 0; i < 100; i++) CHECK_INT(node_propose(node, &i, sizeof i, NULL), 0);
     char *closed = node_log_file(node);
-    node_close(node);                                /* what it goes on with is another file */
+    node_close(node); /* After a restart, the node writes to a new log file. */
     CHECK_INT(node_open(node, NULL), 0);
     (void)cluster_wait_leader(&cluster);
     CHECK(cluster_wait_equal(&cluster));
@@ -568,7 +572,7 @@ static bool has_restored(void *node)
     return ((struct node *)node)->restores > 0;
 }
 
-TEST(a_leader_without_a_sound_snapshot_goes_on_and_sends_the_next_one)
+TEST(leader_with_missing_snapshots_keeps_running_and_sends_the_next_snapshot)
 {
     struct cluster cluster;
     char inner[16 + 40];
@@ -587,15 +591,17 @@ TEST(a_leader_without_a_sound_snapshot_goes_on_and_sends_the_next_one)
         free(name);
     }
     CHECK_INT(node_open(follower, NULL), 0);
-    (void)cluster_wait_within(&cluster, has_restored, follower, 500);        /* time for the leader to look for one */
+    /* Give the leader time to try loading a snapshot. */
+    (void)cluster_wait_within(&cluster, has_restored, follower, 500);
     for (uint64_t i = 0; i < 40; i++) CHECK_INT(node_propose(leader, &i, sizeof i, NULL), 0);
     CHECK(cluster_wait(&cluster, has_restored, follower) && cluster_wait_equal(&cluster));
     CHECK(leader->fatal == NULL && cluster_leader(&cluster) == leader);
     cluster_free(&cluster);
 }
 
-/* The log has all that a snapshot would have; and what was to be removed may be gone. */
-TEST(a_snapshot_without_room_and_an_old_file_that_is_gone_end_nothing)
+/* Neither fault loses data. The log still has the entries of the failed snapshot, and the missing file was due for
+ * deletion. */
+TEST(snapshot_write_failure_and_missing_old_log_file_are_not_fatal)
 {
     struct cluster cluster;
     cluster_init(&cluster, 1);
@@ -603,13 +609,13 @@ TEST(a_snapshot_without_room_and_an_old_file_that_is_gone_end_nothing)
     cluster_open_all(&cluster);
     struct node *node = cluster_wait_leader(&cluster);
     char *aside = path_in(node, "raft/new-snap"), *oldest = node_log_file(node);
-    CHECK_INT(mkdir(aside, 0700), 0);                /* no snapshot can be written */
+    CHECK_INT(mkdir(aside, 0700), 0); /* A directory at the temporary path makes snapshot writes fail. */
     for (unsigned i = 0; i < 60; i++) CHECK_INT(node_propose(node, &i, sizeof i, NULL), 0);
     CHECK(cluster_wait(&cluster, writes_no_snapshot, node));
     CHECK(node->fatal == NULL && snapshot_index(node) == 0);
     CHECK_INT(rmdir(aside), 0);
     node_close(node);
-    CHECK_INT(node_open(node, NULL), 0);             /* in another file */
+    CHECK_INT(node_open(node, NULL), 0); /* The restart begins a new log file. */
     (void)cluster_wait_leader(&cluster);
     char *inner = mem_alloc(strlen(oldest) + 6);
     (void)snprintf(inner, strlen(oldest) + 6, "raft/%s", oldest);

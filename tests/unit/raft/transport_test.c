@@ -1,4 +1,4 @@
-/* Two coordinators and strangers on real sockets. */
+/* Tests the Raft transport on real sockets, including unauthenticated clients and tampered connections. */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <openssl/err.h>
@@ -24,8 +24,9 @@ struct end {
     raft_id id;
     char address[32];
     unsigned links, gone, messages, entries;
-    bool is_up, is_closed, has_snapshot, was_first;      /* was_first: a heartbeat came before the snapshot */
-    struct raft_message last;            /* without payload */
+    /* `heartbeat_was_first` is true if a heartbeat arrived before the snapshot. */
+    bool is_up, is_closed, has_snapshot, was_first;
+    struct raft_message last; /* The last message received. Its payload has been freed. */
     char refusal[160];
 };
 
@@ -147,7 +148,7 @@ static void send_to_b(struct pair *pair, struct sent *sent, struct raft_message 
     message.server_address = pair->b.address;
     *sent = (struct sent){ .req = { .cb = on_sent } };
     transport_send(pair->a.transport, &sent->req, &message);
-    INVARIANT(sent->calls == 0);                     /* never inside the call */
+    INVARIANT(sent->calls == 0); /* The callback must not run synchronously. */
 }
 
 static bool is_sent(void *arg)
@@ -197,8 +198,9 @@ TEST(messages_arrive_as_they_were_sent)
     pair_free(pair);
 }
 
-/* OpenSSL has one list of errors for each thread: a plain request to the HTTPS port puts one there. */
-TEST(what_went_wrong_on_other_connections_ends_none)
+/* OpenSSL has one error queue per thread. An unrelated failure, such as a plain HTTP request to the HTTPS port, leaves
+ * an entry in it. */
+TEST(unrelated_openssl_errors_do_not_close_connections)
 {
     struct pair *pair = pair_new(&key_a);
     struct sent sent;
@@ -215,7 +217,7 @@ TEST(what_went_wrong_on_other_connections_ends_none)
     pair_free(pair);
 }
 
-TEST(many_entries_go_in_several_messages_that_prove_no_more_than_they_hold)
+TEST(large_append_is_split_and_its_commit_index_is_capped)
 {
     struct pair *pair = pair_new(&key_a);
     struct raft_entry entries[8];
@@ -236,7 +238,7 @@ TEST(many_entries_go_in_several_messages_that_prove_no_more_than_they_hold)
     pair_free(pair);
 }
 
-TEST(a_large_snapshot_holds_up_no_heartbeat)
+TEST(large_snapshot_does_not_delay_heartbeats)
 {
     struct pair *pair = pair_new(&key_a);
     struct sent snapshot, beat;
@@ -260,7 +262,7 @@ TEST(a_large_snapshot_holds_up_no_heartbeat)
     pair_free(pair);
 }
 
-TEST(who_sends_to_nobody_is_told_so_later)
+TEST(send_to_a_disconnected_peer_fails_asynchronously)
 {
     struct pair *pair = pair_new(&key_a);
     struct sent sent;
@@ -272,7 +274,7 @@ TEST(who_sends_to_nobody_is_told_so_later)
     pair_free(pair);
 }
 
-TEST(the_end_of_a_process_is_noticed_at_once_and_its_return_too)
+TEST(peer_exit_and_restart_are_detected)
 {
     struct pair *pair = pair_new(&key_a);
     CHECK(loop_until(&pair->loop, is_linked, pair, TEST_PATIENCE_MS));
@@ -286,7 +288,7 @@ TEST(the_end_of_a_process_is_noticed_at_once_and_its_return_too)
     pair_free(pair);
 }
 
-TEST(a_peer_that_has_moved_tells_its_new_address)
+TEST(peer_announces_its_new_address)
 {
     struct pair *pair = pair_new(&key_a);
     CHECK(loop_until(&pair->loop, is_linked, pair, TEST_PATIENCE_MS));
@@ -303,7 +305,7 @@ static bool has_refusal(void *arg)
     return ((struct end *)arg)->refusal[0] != '\0';
 }
 
-TEST(another_secret_is_refused_and_both_say_so)
+TEST(secret_mismatch_is_reported_on_both_sides)
 {
     struct pair *pair = pair_new(&key_b);
     CHECK(loop_until(&pair->loop, has_refusal, &pair->a, TEST_PATIENCE_MS));
@@ -313,26 +315,26 @@ TEST(another_secret_is_refused_and_both_say_so)
     pair_free(pair);
 }
 
-TEST(one_secret_replaces_another_without_a_stop)
+TEST(secret_can_be_rotated_without_a_restart)
 {
     struct pair *pair = pair_new(&key_a);
     const struct replog_key new_and_old[] = { key_b, key_a };
     CHECK(loop_until(&pair->loop, is_linked, pair, TEST_PATIENCE_MS));
     transport_set_keys(pair->a.transport, new_and_old, 2);
-    CHECK(pair->a.is_up);                            /* connections made with a secret that still counts go on */
+    CHECK(pair->a.is_up); /* Connections stay open while their secret is still accepted. */
     end_close(&pair->b);
-    end_open(&pair->b, &pair->loop, 2, &key_a);      /* knows the old one only */
+    end_open(&pair->b, &pair->loop, 2, &key_a); /* Node 2 has only the old secret. */
     transport_add_peer(pair->b.transport, 1, pair->a.address);
     CHECK(loop_until(&pair->loop, is_linked, pair, TEST_PATIENCE_MS));
     transport_set_keys(pair->b.transport, new_and_old, 2);
     transport_set_keys(pair->a.transport, &key_b, 1);
     transport_set_keys(pair->b.transport, &key_b, 1);
-    CHECK(!pair->a.is_up && !pair->b.is_up);         /* the old one counts no more */
+    CHECK(!pair->a.is_up && !pair->b.is_up); /* Removing the old secret closes the connections that used it. */
     CHECK(loop_until(&pair->loop, is_linked, pair, TEST_PATIENCE_MS));
     pair_free(pair);
 }
 
-TEST(a_connection_that_was_meant_for_another_node_is_refused_with_its_name)
+TEST(connection_to_the_wrong_node_is_rejected_with_both_ids)
 {
     struct pair *pair = pair_new(&key_a);
     transport_add_peer(pair->a.transport, 3, pair->b.address);
@@ -341,7 +343,7 @@ TEST(a_connection_that_was_meant_for_another_node_is_refused_with_its_name)
     pair_free(pair);
 }
 
-/* ---- strangers ---- */
+/* ---- Unauthenticated peers ---- */
 
 static int dial(const struct end *end)
 {
@@ -358,10 +360,11 @@ static bool is_closed_by_peer(void *arg)
     return got == 0 || (got < 0 && errno == ECONNRESET);
 }
 
-TEST(strangers_are_closed_and_harm_nobody)
+TEST(unauthenticated_clients_are_disconnected_without_affecting_peers)
 {
     struct pair *pair = pair_new(&key_a);
-    uint64_t stock[] = { 1, 1, 24, 0, 0, 0, 1, 40, UINT64_MAX, 0, 0, 0, 0 };         /* what libraft's own transport takes: entries without end */
+    /* A message in libraft's native wire format with an enormous entry count. */
+    uint64_t stock[] = { 1, 1, 24, 0, 0, 0, 1, 40, UINT64_MAX, 0, 0, 0, 0 };
     uint8_t noise[3000];
     int silent[100];
     struct sent sent;
@@ -395,10 +398,12 @@ static int listen_at(char address[32])
     return fd;
 }
 
-/* Has no secret: it passes over the key that is offered, shows a certificate of its own, and says that it is coordinator 2. */
+/* Runs a TLS server that lacks the cluster secret. It ignores the offered pre-shared key, presents its own certificate
+ * and claims to be coordinator 2. */
 static void *impostor_run(void *arg)
 {
-    static const uint32_t answer[] = { 8, 4, 2, 0 };         /* length, FRAME_ANSWER, id */
+    /* The frame length, the response frame type and the 64-bit node id. */
+    static const uint32_t answer[] = { 8, 4, 2, 0 };
     struct identity identity;
     identity_make(&identity);
     SSL_CTX *context = SSL_CTX_new(TLS_server_method());
@@ -420,7 +425,7 @@ static bool has_judged(void *arg)
     return has_refusal(arg) || ((struct end *)arg)->links > 0;
 }
 
-TEST(who_listens_at_the_address_of_a_member_without_the_secret_is_sent_nothing)
+TEST(impostor_without_the_secret_is_not_accepted_as_a_peer)
 {
     struct pair *pair = mem_zalloc(sizeof *pair);
     pthread_t thread;
@@ -437,9 +442,9 @@ TEST(who_listens_at_the_address_of_a_member_without_the_secret_is_sent_nothing)
     (void)close(listener);
 }
 
-/* ---- somebody on the way ---- */
+/* ---- Tampering in transit ---- */
 
-struct relay {                           /* passes on what comes, but for one byte of each connection and direction */
+struct relay { /* A TCP proxy that corrupts one byte per connection and direction. */
     int listener;
     const struct end *to;
     _Atomic unsigned connections;
@@ -461,9 +466,11 @@ static void *relay_run(void *arg)
     for (int client; (client = accept(relay->listener, NULL, NULL)) >= 0; relay->connections++) {
         int server = dial(relay->to);
         struct pollfd ends[] = { { .fd = client, .events = POLLIN }, { .fd = server, .events = POLLIN } };
-        size_t passed[2] = { 0 }, changed = 40u * relay->connections + 50;           /* later each time: handshake, answer, messages */
+        /* Each connection is corrupted at a later offset, to cover the handshake, the response and the messages. */
+        size_t passed[2] = { 0 }, changed = 40u * relay->connections + 50;
         bool is_open = true;
-        while (is_open && passed[0] < changed + 1000 && poll(ends, 2, -1) > 0)           /* some bytes of a handshake mean nothing */
+        /* Close the connection eventually, because TLS ignores changes to some handshake bytes. */
+        while (is_open && passed[0] < changed + 1000 && poll(ends, 2, -1) > 0)
             for (unsigned i = 0; i < 2 && is_open; i++)
                 if (ends[i].revents != 0) is_open = pass(ends[i].fd, ends[1 - i].fd, &passed[i], changed);
         (void)close(client);
@@ -472,7 +479,7 @@ static void *relay_run(void *arg)
     return NULL;
 }
 
-TEST(a_changed_byte_ends_the_connection_and_nothing_else)
+TEST(corrupted_byte_closes_only_the_affected_connection)
 {
     struct pair *pair = mem_zalloc(sizeof *pair);
     char address[32];
@@ -485,13 +492,13 @@ TEST(a_changed_byte_ends_the_connection_and_nothing_else)
     CHECK_INT(pthread_create(&thread, NULL, relay_run, &relay), 0);
     transport_add_peer(pair->b.transport, 1, "");
     transport_add_peer(pair->a.transport, 2, address);
-    while (!is_linked(pair)) {                               /* in the end each knows the other's own address */
+    while (!is_linked(pair)) { /* The nodes eventually exchange their real addresses and bypass the relay. */
         send_to_b(pair, &sent, heartbeat());
         CHECK(loop_until(&pair->loop, is_sent, &sent, TEST_PATIENCE_MS));
         (void)loop_until(&pair->loop, NULL, NULL, 2);
     }
     CHECK(relay.connections >= 5);
-    while (pair->b.messages == 0) {                          /* the last connection may still lead through the relay */
+    while (pair->b.messages == 0) { /* Retry, because the latest connection may still use the relay. */
         send_to_b(pair, &sent, heartbeat());
         CHECK(loop_until(&pair->loop, is_sent, &sent, TEST_PATIENCE_MS));
         (void)loop_until(&pair->loop, NULL, NULL, 5);

@@ -1,4 +1,4 @@
-/* map, list, arena, text, clock, rng, diag: one test per promise of the header. */
+/* Tests the basic utilities: map, list, arena, text, clock, rng, diag and err. */
 #include "common/base/arena.h"
 #include "common/base/bytes.h"
 #include "common/base/clock.h"
@@ -9,7 +9,7 @@
 #include "common/base/rng.h"
 #include "tests/unit/test.h"
 
-TEST(a_map_keeps_insertion_order_through_growth_and_removal)
+TEST(map_keeps_insertion_order_after_growth_and_removal)
 {
     struct map map = { 0 };
     static int values[1000];
@@ -36,7 +36,7 @@ TEST(a_map_keeps_insertion_order_through_growth_and_removal)
     map_free(&map);
 }
 
-TEST(a_map_survives_many_rounds_of_put_and_remove_without_growing)
+TEST(map_does_not_grow_with_repeated_put_and_remove)
 {
     struct map map = { 0 };
     char key[16];
@@ -51,7 +51,7 @@ TEST(a_map_survives_many_rounds_of_put_and_remove_without_growing)
     map_free(&map);
 }
 
-TEST(list_elements_can_be_removed_while_walking)
+TEST(list_elements_can_be_removed_during_iteration)
 {
     struct list head, nodes[3];
     list_init(&head);
@@ -102,7 +102,7 @@ TEST(an_arena_stays_small_when_a_large_request_changes_position)
     CHECK(arena_capacity_bytes(&arena) <= 3 * (100 * 64 + 10000));
 }
 
-TEST(an_arena_gives_back_what_came_behind_a_mark)
+TEST(arena_rewind_releases_allocations_after_the_mark)
 {
     struct arena arena = { .block_bytes = 64 };
     struct arena_mark start = arena_mark(&arena);
@@ -119,7 +119,7 @@ TEST(an_arena_gives_back_what_came_behind_a_mark)
     CHECK(arena.first == NULL && arena.current == NULL && arena.block_bytes == 64);
 }
 
-TEST(utf8_is_checked_as_the_standard_says)
+TEST(utf8_validation_follows_the_standard)
 {
     static const struct { const char *bytes; bool is_valid; } cases[] = {
         { "", true },           { "caf\xc3\xa9", true },      { "\xe2\x98\x95", true },   { "\xf0\x9f\x98\x80", true }, { "\xf4\x8f\xbf\xbf", true },
@@ -129,7 +129,7 @@ TEST(utf8_is_checked_as_the_standard_says)
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) CHECK(text_is_utf8(text_of(cases[i].bytes)) == cases[i].is_valid);
 }
 
-TEST(a_nul_or_a_byte_that_is_no_text_is_found_at_every_place)
+TEST(nul_and_invalid_utf8_are_detected_at_every_offset)
 {
     char bytes[26];
     for (size_t length = 1; length <= sizeof bytes; length++)
@@ -141,7 +141,7 @@ TEST(a_nul_or_a_byte_that_is_no_text_is_found_at_every_place)
             }
     CHECK(text_is_utf8_without_nul(TEXT("k\xc3\xbc" "che/1/temperatur")) && !text_is_utf8_without_nul(TEXT("k\xc3\xbc" "che/1/\0")));
 }
-TEST(a_text_is_cut_between_characters)
+TEST(strings_are_truncated_at_character_boundaries)
 {
     static const struct { size_t bytes_max; const char *is; } cases[] = { { 0, "" }, { 1, "a" }, { 2, "a" }, { 3, "a\xc3\xa9" }, { 6, "a\xc3\xa9" },
                                                                           { 7, "a\xc3\xa9\xf0\x9f\x98\x80" }, { 99, "a\xc3\xa9\xf0\x9f\x98\x80" } };
@@ -167,7 +167,7 @@ TEST(numbers_are_parsed_strictly)
     CHECK_INT(text_parse_f64(TEXT("nan"), &f), ERR_PARSE);
 }
 
-TEST(names_have_letters_digits_and_three_signs_and_a_limit)
+TEST(names_are_validated_for_characters_and_length)
 {
     CHECK(text_is_name(TEXT("w-7.a_B"), 128));
     CHECK(!text_is_name(TEXT(""), 128));
@@ -177,12 +177,12 @@ TEST(names_have_letters_digits_and_three_signs_and_a_limit)
     CHECK(!text_is_name(TEXT("abcde"), 4));
 }
 
-TEST(texts_hashed_one_after_the_other_do_not_run_into_each_other)
+TEST(chained_hash_depends_on_string_boundaries)
 {
     CHECK(text_hash(text_hash(1, TEXT("ab")), TEXT("c")) != text_hash(text_hash(1, TEXT("a")), TEXT("bc")));
 }
 
-TEST(secrets_are_equal_only_if_they_are)
+TEST(constant_time_comparison_matches_only_equal_strings)
 {
     CHECK(text_equal_constant_time(TEXT("secret"), TEXT("secret")));
     CHECK(!text_equal_constant_time(TEXT("secret"), TEXT("secreT")));
@@ -191,7 +191,7 @@ TEST(secrets_are_equal_only_if_they_are)
     CHECK(!text_equal_constant_time(TEXT("aa"), TEXT("a")));
 }
 
-TEST(times_go_to_text_and_back)
+TEST(rfc3339_timestamps_round_trip)
 {
     static const struct { int64_t ms; const char *text; } cases[] = {
         { 0, "1970-01-01T00:00:00.000Z" },           { 1772359203123, "2026-03-01T10:00:03.123Z" }, { -1, "1969-12-31T23:59:59.999Z" },
@@ -207,7 +207,7 @@ TEST(times_go_to_text_and_back)
     }
 }
 
-TEST(times_with_offsets_and_fractions_are_understood_and_wrong_ones_refused)
+TEST(time_parser_accepts_offsets_and_fractions_and_rejects_invalid_input)
 {
     static const char *const same[] = { "2026-03-01T12:00:03.1239+02:00", "2026-03-01 12:00:03.123+0200",
                                         "2026-03-01t08:00:03.123 -02", "2026-03-01T10:00:03.123z",
@@ -227,19 +227,20 @@ TEST(times_with_offsets_and_fractions_are_understood_and_wrong_ones_refused)
     }
 }
 
-TEST(time_goes_on_when_the_clock_is_set_back)
+TEST(event_clock_advances_when_the_wall_clock_is_set_back)
 {
     int64_t ahead_ms = INT64_MIN;
     CHECK_INT(clock_go_on_ms(&ahead_ms, 10000000, 500), 10000000);
-    CHECK_INT(clock_go_on_ms(&ahead_ms, 2800010, 510), 10000010);         /* by two hours */
+    CHECK_INT(clock_go_on_ms(&ahead_ms, 2800010, 510), 10000010); /* The wall clock is set back two hours. */
     CHECK_INT(clock_go_on_ms(&ahead_ms, 2801000, 1500), 10001000);
-    CHECK_INT(clock_go_on_ms(&ahead_ms, 10009000, 1600), 10009000);       /* and forward again, beyond where it was */
+    /* The wall clock jumps ahead of the event clock. */
+    CHECK_INT(clock_go_on_ms(&ahead_ms, 10009000, 1600), 10009000);
     CHECK_INT(clock_go_on_ms(&ahead_ms, 10009100, 1700), 10009100);
     uint64_t wall_ms = clock_wall_ms(), event_ms = clock_event_ms();
     CHECK(event_ms >= wall_ms && clock_event_ms() >= event_ms);
 }
 
-TEST(equal_seeds_give_equal_sequences_and_uuids_have_their_form)
+TEST(rng_is_deterministic_and_generates_valid_uuids)
 {
     struct rng a, b;
     rng_init(&a, 42);
@@ -254,7 +255,7 @@ TEST(equal_seeds_give_equal_sequences_and_uuids_have_their_form)
     }
 }
 
-TEST(diagnostics_are_sorted_by_position_and_cut_at_the_limit)
+TEST(diagnostics_are_sorted_by_position_and_truncated_at_the_limit)
 {
     struct diag_list list = { 0 };
     diag_add(&list, DIAG_ERROR, "E030", 3, 1, NULL, "third %d", 3);
@@ -269,7 +270,7 @@ TEST(diagnostics_are_sorted_by_position_and_cut_at_the_limit)
     diag_list_free(&list);
 }
 
-TEST(every_error_has_a_name_and_a_text)
+TEST(error_codes_have_a_name_and_a_message)
 {
     CHECK_STR(err_name(ERR_TIMEOUT), "ERR_TIMEOUT");
     CHECK_STR(err_text(ERR_NOT_FOUND), "not found");

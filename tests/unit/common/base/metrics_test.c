@@ -1,3 +1,4 @@
+/* Tests the metrics registry and its Prometheus text output. */
 #include "common/base/metrics.h"
 
 #include "tests/unit/test.h"
@@ -37,7 +38,7 @@ TEST(histograms_count_each_observation_once_in_cumulative_buckets)
     metrics_free(m);
 }
 
-TEST(a_series_goes_with_its_last_holder)
+TEST(series_is_removed_when_its_last_reference_is_released)
 {
     struct metrics *m = metrics_new();
     struct text_builder out = { 0 };

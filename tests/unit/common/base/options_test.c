@@ -1,3 +1,4 @@
+/* Tests option parsing from flags, environment variables and configuration files. */
 #include "common/base/options.h"
 
 #include "common/base/mem.h"
@@ -43,7 +44,7 @@ static int parse(struct sample *out, struct option_rest *rest, struct text_build
     return options_parse(table, ARRAY_COUNT(table), out, &sources, rest, why);
 }
 
-TEST(flags_win_over_variables_and_variables_over_the_config_file_and_that_over_defaults)
+TEST(precedence_is_flag_then_environment_then_config_file_then_default)
 {
     struct sample s;
     struct option_rest rest;
@@ -68,7 +69,7 @@ TEST(flags_win_over_variables_and_variables_over_the_config_file_and_that_over_d
     map_free(&config);
 }
 
-TEST(a_bad_option_is_named_with_its_remedy)
+TEST(option_errors_name_the_option_and_suggest_a_fix)
 {
     static const struct { const char *a, *b, *why; } cases[] = {
         { "--prot", "1", "unknown flag '--prot' (did you mean `--port`?); --help lists the flags" },
@@ -89,14 +90,14 @@ TEST(a_bad_option_is_named_with_its_remedy)
     }
 }
 
-TEST(a_variable_that_is_nearly_one_of_ours_is_told)
+TEST(misspelled_environment_variable_is_reported)
 {
     struct text_builder why = { 0 };
     CHECK(!options_is_misspelt(table, ARRAY_COUNT(table), TEXT("PERUN_RAFT_PEERS"), &why));
     CHECK(!options_is_misspelt(table, ARRAY_COUNT(table), TEXT("PERUN_TOMORROW"), &why));
     CHECK_STR(text_builder_cstr(&why), "");
     CHECK(options_is_misspelt(table, ARRAY_COUNT(table), TEXT("PERUN_RAFT_PERS"), &why));
-    CHECK_STR(text_builder_cstr(&why), "the variable PERUN_RAFT_PERS is not read (did you mean `PERUN_RAFT_PEERS`?)");
+    CHECK_STR(text_builder_cstr(&why), "ignoring unknown environment variable PERUN_RAFT_PERS (did you mean `PERUN_RAFT_PEERS`?)");
     text_builder_free(&why);
 }
 

@@ -1,3 +1,4 @@
+/* Tests the validation and matching of MQTT topics and topic filters. */
 #include "common/base/topic.h"
 
 #include "tests/unit/test.h"
@@ -16,7 +17,7 @@ TEST(filters_match_topics_level_by_level)
             test_fail(__FILE__, __LINE__, "%s on %s", cases[i].filter, cases[i].topic);
 }
 
-TEST(a_filter_covers_those_that_match_nothing_else)
+TEST(filter_covers_equal_and_narrower_filters)
 {
     static const struct { const char *filter, *other; bool covers; } cases[] = {
         { "a/#", "a", true }, { "a/#", "a/+", true }, { "a/#", "a/b/#", true }, { "a/#", "a/#", true }, { "#", "+/b", true }, { "a/+", "a/b", true },
@@ -29,7 +30,7 @@ TEST(a_filter_covers_those_that_match_nothing_else)
             test_fail(__FILE__, __LINE__, "%s and %s", cases[i].filter, cases[i].other);
 }
 
-TEST(filters_meet_if_a_topic_matches_both)
+TEST(filters_overlap_if_a_topic_matches_both)
 {
     static const struct { const char *a, *b; bool meet; } cases[] = {
         { "a", "a", true }, { "a", "b", false }, { "a/+", "+/b", true }, { "a/+", "b/+", false }, { "a/#", "a", true }, { "a/#", "+/b/c", true },
@@ -42,7 +43,7 @@ TEST(filters_meet_if_a_topic_matches_both)
             test_fail(__FILE__, __LINE__, "%s and %s", cases[i].a, cases[i].b);
 }
 
-TEST(a_topic_to_publish_on_has_no_wildcards)
+TEST(wildcards_are_valid_only_in_filters)
 {
     CHECK(topic_is_valid(TEXT("a/b")) && topic_is_valid(TEXT("/")));
     CHECK(!topic_is_valid(TEXT("")) && !topic_is_valid(TEXT("a/+")) && !topic_is_valid(TEXT("#")) && !topic_is_valid(TEXT("a\0b")));

@@ -1,10 +1,11 @@
+/* Tests URL parsing and the masking of credentials in URLs. */
 #include "common/base/url.h"
 
 #include "tests/unit/test.h"
 
 #define ANY (URL_HTTP | URL_WEBSOCKET | URL_MQTT)
 
-TEST(urls_of_every_kind)
+TEST(http_and_websocket_urls_are_parsed)
 {
     struct url url;
     CHECK_INT(url_parse(&url, "http://localhost:9100/api?x=1", ANY, NULL), 0);
@@ -23,7 +24,7 @@ TEST(urls_of_every_kind)
     CHECK_INT(url.port, 80);
 }
 
-TEST(usual_ports_of_brokers)
+TEST(mqtt_urls_have_default_ports)
 {
     static const struct {
         const char *source;
@@ -38,7 +39,7 @@ TEST(usual_ports_of_brokers)
     }
 }
 
-TEST(a_user_is_taken_only_where_one_is_possible)
+TEST(credentials_are_accepted_only_where_allowed)
 {
     struct url url;
     const char *why = "";
@@ -51,19 +52,19 @@ TEST(a_user_is_taken_only_where_one_is_possible)
     CHECK_STR(url.password, "");
     CHECK_STR(url.host, "::1");
     CHECK_INT(url_parse(&url, "http://user:pw@host", URL_HTTP, &why), ERR_INVALID);
-    CHECK_STR(why, "must have no user and no password");
+    CHECK_STR(why, "must not contain a user name or password");
     static const char *const bad[] = { "mqtt://%4@h", "mqtt://%@h", "mqtt://%00@h", "mqtt://u:%zz@h" };
     for (size_t i = 0; i < ARRAY_COUNT(bad); i++) CHECK_INT(url_parse_with_user(&url, bad[i], URL_MQTT, NULL), ERR_INVALID);
 }
 
-TEST(bad_urls_are_told_with_the_reason)
+TEST(invalid_urls_are_rejected_with_a_reason)
 {
     static const struct {
         const char *source, *why;
     } bad[] = {
         { "", "http" }, { "localhost:9100", "http" }, { "ftp://h/", "http" }, { "mqtt://h/", "http" }, { "http://", "host" }, { "http:///x", "host" },
-        { "http://h:0/", "port" }, { "http://h:65536/", "port" }, { "http://h:x/", "port" }, { "http://u@h/", "user" }, { "http://h/a b", "blanks" },
-        { "http://h/\r\nx: y", "blanks" }, { "http://h/#f", "#" }, { "http://[::1", "brackets" }, { "http://[::1]x/", "brackets" },
+        { "http://h:0/", "port" }, { "http://h:65536/", "port" }, { "http://h:x/", "port" }, { "http://u@h/", "user" }, { "http://h/a b", "spaces" },
+        { "http://h/\r\nx: y", "spaces" }, { "http://h/#f", "#" }, { "http://[::1", "brackets" }, { "http://[::1]x/", "brackets" },
         { "http://::1:9100", "brackets" }, { "http://[h]:1", "brackets" },
     };
     struct url url;
@@ -74,7 +75,7 @@ TEST(bad_urls_are_told_with_the_reason)
     }
 }
 
-TEST(addresses_and_what_is_shown_of_a_url)
+TEST(addresses_are_formatted_and_url_secrets_are_masked)
 {
     struct text_builder out = { 0 };
     char host[URL_HOST_BYTES];

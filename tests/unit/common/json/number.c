@@ -1,4 +1,4 @@
-/* Numbers in both directions: exact, and the shortest text. */
+/* Tests that numbers are parsed exactly and formatted as the shortest string that round-trips. */
 #include "common/json/number.h"
 
 #include <math.h>
@@ -11,7 +11,7 @@ static struct number parse(const char *source)
     return number_parse(text_of(source));
 }
 
-TEST(whole_numbers_within_int64_are_ints)
+TEST(integers_within_int64_range_parse_as_ints)
 {
     CHECK(parse("0").kind == NUMBER_INT && parse("0").i == 0);
     CHECK(parse("-0").kind == NUMBER_INT && parse("-0").i == 0);
@@ -27,7 +27,7 @@ TEST(whole_numbers_within_int64_are_ints)
     CHECK(parse("1e-999").kind == NUMBER_FLOAT && parse("1e-999").f == 0);
 }
 
-TEST(reading_agrees_with_the_c_library)
+TEST(number_parsing_matches_strtod)
 {
     static const char *const sources[] = {
         "0.1", "3.14159", "1.7976931348623157e308", "2.2250738585072014e-308", "4.9e-324", "123456789012345678901234567890.5", "0.30000000000000004",
@@ -41,7 +41,8 @@ TEST(reading_agrees_with_the_c_library)
 TEST(a_tie_is_broken_by_the_thousandth_digit)
 {
     char source[1200];
-    size_t length = (size_t)snprintf(source, sizeof source, "9007199254740993.");   /* exactly between two doubles */
+    /* Exactly halfway between two doubles. */
+    size_t length = (size_t)snprintf(source, sizeof source, "9007199254740993.");
     memset(source + length, '0', 1000);
     source[length + 1000] = '1';
     source[length + 1001] = '\0';
@@ -57,7 +58,7 @@ static const char *format(double value)
     return out;
 }
 
-TEST(floats_are_written_short_and_plain_between_1e_minus_5_and_1e16)
+TEST(floats_use_decimal_notation_between_1e_minus_5_and_1e16)
 {
     CHECK_STR(format(0.0), "0.0");
     CHECK_STR(format(-0.0), "-0.0");
@@ -87,7 +88,8 @@ TEST(floats_are_written_short_and_plain_between_1e_minus_5_and_1e16)
     CHECK_STR(format(5e-324), "5e-324");
     CHECK_STR(format(1.7976931348623157e308), "1.7976931348623157e308");
     CHECK_STR(format(2.2250738585072014e-308), "2.2250738585072014e-308");
-    CHECK_STR(format(5.684341886080802e-14), "5.684341886080802e-14");   /* 2^-44: the nearest 16 digits do not read back */
+    /* For 2^-44, the nearest 16-digit decimal does not round-trip. */
+    CHECK_STR(format(5.684341886080802e-14), "5.684341886080802e-14");
     CHECK_STR(format(9007199254740993.0), "9007199254740992.0");
 }
 
@@ -111,7 +113,7 @@ static bool is_shortest(double value)
     return strtod(longer, NULL) != value;
 }
 
-TEST(every_float_reads_back_and_no_shorter_text_would)
+TEST(floats_round_trip_with_the_fewest_digits)
 {
     uint64_t state = 42;
     for (int i = 0; i < 40000; i++) {
@@ -121,11 +123,11 @@ TEST(every_float_reads_back_and_no_shorter_text_would)
         if (i % 3 == 2) memcpy(&value, &bits, sizeof value);
         if (!isfinite(value)) continue;
         const char *text = format(value);
-        if (strtod(text, NULL) != value || !is_shortest(value)) test_fail(__FILE__, __LINE__, "%.17g is written %s", value, text);
+        if (strtod(text, NULL) != value || !is_shortest(value)) test_fail(__FILE__, __LINE__, "%.17g was formatted as %s", value, text);
     }
 }
 
-/* The definition, as slow as it is: the first number of digits of which one reads back, and of those the nearest. */
+/* Reference formatter. Increases the precision until the correctly rounded decimal parses back to `value`. */
 static void format_by_search(double value, char *out)
 {
     for (int precision = 0; precision <= 16; precision++) {
@@ -134,7 +136,8 @@ static void format_by_search(double value, char *out)
     }
 }
 
-static double digits_of(const char *text)                   /* as a number, so that notation and zeros do not matter */
+/* Returns the significant digits as a number, so that comparisons ignore notation and leading or trailing zeros. */
+static double digits_of(const char *text)
 {
     char digits[40];
     size_t count = 0;
@@ -145,20 +148,22 @@ static double digits_of(const char *text)                   /* as a number, so t
     return strtod(digits, NULL);
 }
 
-TEST(of_the_shortest_texts_the_nearest_is_written)
+TEST(nearest_of_the_shortest_representations_is_chosen)
 {
     uint64_t state = 7;
     for (int i = 0; i < 60000; i++) {
         state = state * 6364136223846793005u + 1442695040888963407u;
         uint64_t bits = state ^ state >> 29;
-        double value = ldexp((double)(bits >> 11), (int)(state % 96) - 90);   /* all that exact integers reach, and both ends */
+        /* The exponents cover the whole range that the formatter handles with exact integer arithmetic, including its
+         * boundaries. */
+        double value = ldexp((double)(bits >> 11), (int)(state % 96) - 90);
         char expected[40];
         format_by_search(value, expected);
-        if (digits_of(format(value)) != digits_of(expected)) test_fail(__FILE__, __LINE__, "%s is written %s", expected, format(value));
+        if (digits_of(format(value)) != digits_of(expected)) test_fail(__FILE__, __LINE__, "%s was formatted as %s", expected, format(value));
     }
 }
 
-TEST(reading_random_decimals_agrees_with_the_c_library)
+TEST(parsing_random_decimals_matches_strtod)
 {
     uint64_t state = 99;
     for (int i = 0; i < 100000; i++) {
@@ -172,11 +177,11 @@ TEST(reading_random_decimals_agrees_with_the_c_library)
         double expected = strtod(text, NULL);
         struct number found = parse(text);
         double got = found.kind == NUMBER_INT ? (double)found.i : found.f;
-        if (got != expected) test_fail(__FILE__, __LINE__, "%s reads as %.17g", text, got);
+        if (got != expected) test_fail(__FILE__, __LINE__, "%s was parsed as %.17g", text, got);
     }
 }
 
-TEST(a_number_that_is_shortest_is_what_would_be_written)
+TEST(number_is_shortest_agrees_with_the_formatter)
 {
     static const struct { const char *text; bool is_shortest; } cases[] = {
         { "0", true }, { "-0", false }, { "-7", true }, { "123456789012345", true }, { "1234567890123456", false }, { "0.0", true }, { "-0.0", true },
@@ -199,11 +204,11 @@ TEST(a_number_that_is_shortest_is_what_would_be_written)
                  (unsigned long long)(state >> 33) % 100000 >> i % 17);
         if (!number_is_shortest(text_of(text))) continue;
         number_format_f64(parse(text).f, written);
-        if (strcmp(text, written) != 0) test_fail(__FILE__, __LINE__, "%s is written %s", text, written);
+        if (strcmp(text, written) != 0) test_fail(__FILE__, __LINE__, "%s was formatted as %s", text, written);
     }
 }
 
-TEST(ints_of_all_lengths_go_both_ways)
+TEST(ints_of_all_lengths_round_trip)
 {
     uint64_t state = 5;
     for (int i = 0; i < 100000; i++) {

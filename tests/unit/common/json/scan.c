@@ -1,4 +1,4 @@
-/* The one-pass reader: what it accepts and refuses, and what it finds. */
+/* Tests validation and field extraction in the single-pass JSON scanner. */
 #include "common/json/scan.h"
 
 #include <stdlib.h>
@@ -6,7 +6,7 @@
 #include "common/base/limits.h"
 #include "tests/unit/test.h"
 
-/* Puts the text into memory of exactly its size, so that the sanitizer sees any read beyond it. */
+/* Scans a copy of `source` in a buffer of exactly the same size, so that AddressSanitizer detects any overread. */
 static enum scan_status status_of(struct text source)
 {
     char *copy = malloc(source.length == 0 ? 1 : source.length);
@@ -21,7 +21,7 @@ static enum scan_status status_of(struct text source)
 
 #define STATUS(json) status_of(text_slice(json, sizeof(json) - 1))
 
-TEST(only_one_whole_json_object_is_an_event)
+TEST(event_must_be_exactly_one_json_object)
 {
     CHECK_INT(STATUS("{}"), SCAN_OK);
     CHECK_INT(STATUS(" \t\r\n{ \"a\" : [ 1 , { } , [ ] , null ] , \"\" : \"x\" } \n"), SCAN_OK);
@@ -38,7 +38,7 @@ TEST(only_one_whole_json_object_is_an_event)
     CHECK_INT(STATUS("\xef\xbb\xbf{}"), SCAN_MALFORMED);
 }
 
-TEST(every_fault_of_the_grammar_is_found_at_any_level)
+TEST(syntax_errors_are_detected_at_any_depth)
 {
     static const char *const bad[] = {
         "{", "{\"a\"", "{\"a\":", "{\"a\":1", "{\"a\":1,", "{\"a\":1,}", "{,}", "{\"a\" 1}", "{\"a\":}", "{a:1}", "{'a':1}", "{\"a\":1 \"b\":2}",
@@ -48,15 +48,15 @@ TEST(every_fault_of_the_grammar_is_found_at_any_level)
         "{\"a\":{\"b\":1]}", "{\"a\":[}]}", "{\"a\":{1:2}}", "{\"a\":{\"b\"}}", "{\"a\":[1]]}", "{\"a\":/**/1}", "{\"a\":1}//x",
     };
     for (size_t i = 0; i < ARRAY_COUNT(bad); i++) {
-        if (status_of(text_of(bad[i])) != SCAN_MALFORMED) test_fail(__FILE__, __LINE__, "not refused: %s", bad[i]);
+        if (status_of(text_of(bad[i])) != SCAN_MALFORMED) test_fail(__FILE__, __LINE__, "not rejected: %s", bad[i]);
         char nested[128];
         snprintf(nested, sizeof nested, "{\"n\":[0,%s]}", bad[i]);
-        if (status_of(text_of(nested)) != SCAN_MALFORMED) test_fail(__FILE__, __LINE__, "not refused: %s", nested);
+        if (status_of(text_of(nested)) != SCAN_MALFORMED) test_fail(__FILE__, __LINE__, "not rejected: %s", nested);
     }
     CHECK_INT(STATUS("{\"a\":\"\x00\"}"), SCAN_MALFORMED);
 }
 
-TEST(text_must_be_utf8)
+TEST(payload_must_be_utf8)
 {
     CHECK_INT(STATUS("{\"a\":\"caf\xc3\xa9 \xe2\x98\x95 \xf0\x9f\x98\x80\"}"), SCAN_OK);
     CHECK_INT(STATUS("{\"a\":\"\xff\"}"), SCAN_NOT_UTF8);
@@ -103,7 +103,7 @@ static enum scan_status with_members(uint32_t count)
     return status;
 }
 
-TEST(size_and_members_are_limited_exactly)
+TEST(size_and_field_count_limits_are_exact)
 {
     CHECK_INT(with_members(LIMIT_PAYLOAD_MEMBERS_MAX), SCAN_OK);
     CHECK_INT(with_members(LIMIT_PAYLOAD_MEMBERS_MAX + 1), SCAN_TOO_LARGE);
@@ -116,7 +116,7 @@ TEST(size_and_members_are_limited_exactly)
     free(big);
 }
 
-/* ---- finding ---- */
+/* ---- Field extraction ---- */
 struct found {
     struct scan_event event;
     struct scan_value values[8];
@@ -134,7 +134,7 @@ static struct found find(const char *json, const char *const *names, uint32_t co
     return found;
 }
 
-TEST(named_members_of_the_top_level_are_found_as_slices)
+TEST(requested_top_level_fields_are_returned_as_slices)
 {
     static const char *const names[] = { "temp", "t", "o", "missing", "", "s" };
     struct found f = find("{\"temp\": -1.50e3 ,\"o\":{\"t\":1, \"x\":[2]},\"s\":\"a,}b\",\"\":true}", names, 6);
@@ -150,7 +150,7 @@ TEST(named_members_of_the_top_level_are_found_as_slices)
     CHECK_TEXT(f.values[5].text, "a,}b");
 }
 
-TEST(a_repeated_member_counts_with_its_last_value_and_escaped_keys_are_read)
+TEST(last_duplicate_field_wins_and_keys_are_unescaped)
 {
     static const char *const names[] = { "a", "t\xc3\xa9" };
     struct found f = find("{\"a\":1,\"\\u0061\":\"\\n\",\"t\\u00e9\":null}", names, 2);
@@ -160,7 +160,7 @@ TEST(a_repeated_member_counts_with_its_last_value_and_escaped_keys_are_read)
     CHECK_INT(f.values[1].kind, SCAN_NULL);
 }
 
-TEST(the_type_is_event_type_else_type_if_they_are_texts_that_are_not_empty)
+TEST(type_comes_from_event_type_and_falls_back_to_type)
 {
     static const char *const cases[][2] = {
         { "{\"event_type\":\"A\",\"type\":\"B\"}", "A" }, { "{\"type\":\"B\"}", "B" }, { "{\"event_type\":42,\"type\":\"B\"}", "B" },
@@ -175,7 +175,7 @@ TEST(the_type_is_event_type_else_type_if_they_are_texts_that_are_not_empty)
     }
 }
 
-TEST(an_envelope_has_a_type_and_data_and_perhaps_a_timestamp_and_nothing_else)
+TEST(envelope_has_only_type_data_and_optional_timestamp)
 {
     static const char *const names[] = { "a", "timestamp", "data", "type" };
     struct found f = find("{\"event_type\":\"E\",\"data\":{\"a\":1,\"type\":2},\"timestamp\":7}", names, 4);
@@ -209,8 +209,8 @@ TEST(fields_of_an_injected_event_are_never_an_envelope)
     scan_keys_free(keys);
 }
 
-/* ---- walking ---- */
-TEST(members_and_elements_are_walked_in_order)
+/* ---- Iteration ---- */
+TEST(fields_and_elements_are_iterated_in_order)
 {
     struct scan_cursor cursor = scan_cursor_of(TEXT("{ \"a\" : [1,\"]\"] , \"b\\\"\":{\"x\":\"}\"},\"c\":-2}"));
     struct scan_value key, value;
@@ -244,14 +244,14 @@ TEST(escapes_are_resolved_and_lone_surrogates_replaced)
     CHECK(!scan_text_equal(&key, TEXT("a\xc3\xa9x")));
 }
 
-TEST(compacting_removes_blanks_outside_strings_only)
+TEST(compacting_removes_whitespace_only_outside_strings)
 {
     char out[64];
     struct text source = TEXT("[ 1 , \"a b\\\" c\" ,\t{ \"x\" : 2.50 } ]\n");
     CHECK_TEXT(text_slice(out, scan_compact(source, out)), "[1,\"a b\\\" c\",{\"x\":2.50}]");
 }
 
-TEST(every_prefix_of_an_event_is_refused_without_reading_beyond_it)
+TEST(truncated_events_are_rejected_without_overread)
 {
     const char *json = "{\"a\":[1.5e3,true,null,{\"b\":\"x\\u00e9\\n\xc3\xa9\"}],\"c\":-0.25,\"dddddddddddddddd\":\"eeeeeeeeeeeeeeeeeeeee\"}";
     for (size_t length = 0; length < strlen(json); length++)

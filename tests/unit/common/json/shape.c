@@ -1,5 +1,6 @@
-/* A shape may only say what the strict walk says, on every processor: whatever is done to the bytes of a message, a reader that
- * accepts it finds the same slices, and the vectors of all widths agree with the portable walk. */
+/* Tests the shape cache, which speeds up the scanning of messages with a known layout. Whenever a cached shape matches
+ * a message, the result must equal that of the strict scanner. All SIMD implementations must agree with the portable
+ * one. */
 #include "common/json/shape.h"
 
 #include <stdlib.h>
@@ -54,7 +55,7 @@ static bool same_event(const struct scan_event *a, const struct scan_event *b)
         && a->body.data == b->body.data && a->body.length == b->body.length;
 }
 
-/* An exact copy on the heap, so that the sanitizer sees a read beyond either end. */
+/* Returns a heap copy without padding, so that AddressSanitizer detects reads beyond either end. */
 static char *copy_of(struct text source)
 {
     char *copy = mem_alloc(source.length + (source.length == 0));
@@ -62,7 +63,7 @@ static char *copy_of(struct text source)
     return copy;
 }
 
-/* 1 if the reader knew the shape of `source`; what it found is compared with the strict walk. */
+/* Checks that the shape cache and the strict scanner agree on `source`. Returns 1 on a cache hit and 0 on a miss. */
 static unsigned compare_with_strict(struct shapes *shapes, const struct scan_keys *keys, struct text source, bool learns)
 {
     struct scan_value expected[VALUES], found[VALUES];
@@ -72,14 +73,14 @@ static unsigned compare_with_strict(struct shapes *shapes, const struct scan_key
     if (is_known) {
         bool is_same = status == SCAN_OK && same_event(&event, &expected_event);
         for (size_t i = 0; is_same && i < VALUES; i++) is_same = same_value(&found[i], &expected[i]);
-        if (!is_same) test_fail(__FILE__, __LINE__, "differs from the strict walk: %.*s", (int)source.length, source.data);
+        if (!is_same) test_fail(__FILE__, __LINE__, "result differs from the strict scanner: %.*s", (int)source.length, source.data);
     }
     bool is_empty_type = memmem(source.data, source.length, "type\":\"\"", 8) != NULL || memmem(source.data, source.length, "type\": \"\"", 9) != NULL;
     if (learns && !is_known && status == SCAN_OK && !is_empty_type && shapes_may_learn(shapes)) shapes_learn(shapes, source, &expected_event, expected);
     return is_known;
 }
 
-/* Bytes changed, cut, doubled; mostly scalars' bytes stay scalars' bytes. */
+/* Randomly replaces, truncates or duplicates up to two bytes. Most replacement bytes are valid inside JSON scalars. */
 static void mutate(struct text_builder *out, struct rng *rng)
 {
     static const char bytes[] = "0123456789.-eE\"\\{}[],: tfn\x01\x80\xc3";
@@ -96,7 +97,8 @@ static void mutate(struct text_builder *out, struct rng *rng)
     }
 }
 
-/* The scalars of a message replaced by others: what shapes are for. */
+/* Copies `source` with random changes to its digits. This simulates a message with the same layout and different
+ * values. */
 static void change_scalars(struct text_builder *out, struct text source, struct rng *rng)
 {
     text_builder_clear(out);
@@ -109,7 +111,7 @@ static void change_scalars(struct text_builder *out, struct text source, struct 
     }
 }
 
-TEST(every_width_of_vectors_finds_what_the_strict_walk_finds)
+TEST(all_simd_implementations_match_the_strict_scanner)
 {
     const struct shape_vectors *vectors[SHAPE_VECTORS];
     struct shapes *shapes[SHAPE_VECTORS];
@@ -136,13 +138,13 @@ TEST(every_width_of_vectors_finds_what_the_strict_walk_finds)
         }
         for (uint32_t w = 0; w < count; w++) shapes_free(shapes[w]);
     }
-    CHECK(known > 1000);                                    /* or nothing was compared */
+    CHECK(known > 1000); /* Results are compared only on cache hits, so require enough hits. */
     text_builder_free(&sample);
     text_builder_free(&other);
     scan_keys_free(keys);
 }
 
-TEST(kinds_of_messages_that_take_turns_are_all_known)
+TEST(alternating_message_layouts_are_all_cached)
 {
     struct scan_keys *keys = scan_keys_create(names, VALUES);
     struct shapes *shapes = shapes_create(VALUES, NULL);
@@ -157,7 +159,7 @@ TEST(kinds_of_messages_that_take_turns_are_all_known)
     scan_keys_free(keys);
 }
 
-TEST(messages_that_are_not_alike_are_soon_left_to_the_strict_walk)
+TEST(messages_with_unique_layouts_fall_back_to_the_strict_scanner)
 {
     struct scan_keys *keys = scan_keys_create(names, VALUES);
     struct shapes *shapes = shapes_create(VALUES, NULL);
@@ -170,7 +172,7 @@ TEST(messages_that_are_not_alike_are_soon_left_to_the_strict_walk)
     scan_keys_free(keys);
 }
 
-TEST(an_empty_type_leaves_the_word_to_the_other_member)
+TEST(empty_type_field_falls_back_to_the_other_type_field)
 {
     struct scan_keys *keys = scan_keys_create(names, VALUES);
     struct scan_value values[VALUES];
@@ -185,7 +187,7 @@ TEST(an_empty_type_leaves_the_word_to_the_other_member)
     scan_keys_free(keys);
 }
 
-TEST(a_member_of_a_member_is_found_with_the_others_where_messages_look_alike)
+TEST(nested_fields_are_extracted_with_cached_shapes)
 {
     static const struct text down[] = { { "d", 1 }, { "temperature", 11 } }, deeper[] = { { "d", 1 }, { "a", 1 }, { "b", 1 } };
     static const struct scan_path paths[] = { { 4, down, 2 }, { 4, deeper, 3 } };
@@ -196,7 +198,7 @@ TEST(a_member_of_a_member_is_found_with_the_others_where_messages_look_alike)
     CHECK_INT(scan_keys_count(keys), VALUES + 2);
     for (unsigned i = 0; i < 20; i++) {
         char message[128], expected[16];
-        bool is_deep = i % 2 != 0;                          /* two shapes; the second one has both members */
+        bool is_deep = i % 2 != 0; /* Alternate between two shapes. Only the second shape contains d.a.b. */
         const char *rest = is_deep ? ",\"a\":{\"b\":true}" : "";
         int length = snprintf(message, sizeof message, "{\"type\":\"Kind\",\"d\":{\"temperature\":0,\"temperature\":%u.5%s}}", i * i, rest);
         snprintf(expected, sizeof expected, "%u.5", i * i);
@@ -205,21 +207,22 @@ TEST(a_member_of_a_member_is_found_with_the_others_where_messages_look_alike)
         CHECK_INT(values[VALUES + 1].kind, is_deep ? SCAN_TRUE : SCAN_MISSING);
     }
     CHECK_INT(scan_event(keys, TEXT("{\"d\":{\"temperature\":7}}"), &event, values), SCAN_OK);
-    CHECK_INT(values[VALUES].kind, SCAN_UNREAD);            /* too short to be compared with others */
+    CHECK_INT(values[VALUES].kind, SCAN_UNREAD); /* The message is too short for the shape cache. */
     CHECK_TEXT(scan_path(&values[4], down, 2).text, "7");
     CHECK_INT(scan_path(&values[4], deeper, 3).kind, SCAN_MISSING);
     scan_keys_free(keys);
 }
 
-/* The thirteenth kind takes the place of the first, whose guesses must not be believed: here one of 63 bytes, where 255 follow. */
-TEST(what_a_shape_expected_is_forgotten_with_it)
+/* The 13th shape evicts the first one and must not inherit its patterns. Here the stale pattern covers 63 bytes, but
+ * 255 bytes follow in the message. */
+TEST(evicting_a_shape_discards_its_patterns)
 {
     struct scan_keys *keys = scan_keys_create(names, VALUES);
     struct shapes *shapes = shapes_create(VALUES, NULL);
     char message[512], note[53];
     memset(note, 'x', 52);
     note[52] = '\0';
-    for (unsigned i = 0; i <= 2 * SHAPES_MAX; i++) {        /* each twice, the last one once */
+    for (unsigned i = 0; i <= 2 * SHAPES_MAX; i++) { /* Scan each layout twice, except for the last layout. */
         int length = snprintf(message, sizeof message, "{\"member_%02u\":1,\"note\":\"%s\"}", i / 2, note);
         CHECK_INT(compare_with_strict(shapes, keys, text_slice(message, (size_t)length), true), i % 2);
     }
@@ -230,8 +233,8 @@ TEST(what_a_shape_expected_is_forgotten_with_it)
     scan_keys_free(keys);
 }
 
-/* In one message after the other, in none, and in some again. */
-TEST(commas_inside_strings_do_not_hide_a_shape)
+/* Alternates between runs of messages with and without commas in a string. */
+TEST(commas_inside_strings_do_not_cause_cache_misses)
 {
     struct scan_keys *keys = scan_keys_create(names, VALUES);
     struct shapes *shapes = shapes_create(VALUES, NULL);
@@ -247,7 +250,7 @@ TEST(commas_inside_strings_do_not_hide_a_shape)
     scan_keys_free(keys);
 }
 
-TEST(a_string_with_escapes_is_known_and_of_its_own_kind)
+TEST(escaped_strings_match_a_shape_and_are_marked_as_escaped)
 {
     struct scan_keys *keys = scan_keys_create(names, VALUES);
     struct shapes *shapes = shapes_create(VALUES, NULL);

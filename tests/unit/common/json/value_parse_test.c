@@ -1,4 +1,4 @@
-/* What the reader accepts and refuses: grammar, UTF-8, escapes, duplicate keys, and where it says the mistake is. */
+/* Tests the JSON parser: grammar, UTF-8, escapes, duplicate keys, limits and error positions. */
 #include <stdlib.h>
 
 #include "common/base/limits.h"
@@ -19,38 +19,38 @@ static int parse(const char *source)
     return parse_text(text_of(source), &why);
 }
 
-TEST(every_kind_of_value_is_accepted)
+TEST(every_value_type_is_accepted)
 {
     static const char *const good[] = { "null", "true", "false", "0", "-0", "12", "-1.5e+3", "1E9", "0.25", "\"\"", "[]", "{}", " [ ] ",
         "\r\n\t{ }", "[[],{}]", "{\"a\":{\"b\":[1,2,{\"c\":null}]}}", "{\"\":1}", "\"\\\"\\\\\\/\\b\\f\\n\\r\\t\\u00e9\"",
         "\"\\ud83d\\ude00\"", "\"\xf0\x9f\x98\x80 \x7f\"", "{\"a\":1,\"A\":2}", "[1,1]", "1e308", "1e-999" };
     for (size_t i = 0; i < ARRAY_COUNT(good); i++)
-        if (parse(good[i]) != 0) test_fail(__FILE__, __LINE__, "refused: %s", good[i]);
+        if (parse(good[i]) != 0) test_fail(__FILE__, __LINE__, "rejected: %s", good[i]);
 }
 
-TEST(everything_outside_the_grammar_is_refused)
+TEST(invalid_syntax_is_rejected)
 {
     static const char *const bad[] = { "", " ", "nul", "True", "tru", "nullx", "+1", "01", "-01", "-", "1.", ".5", "1e", "1e+", "0x1", "NaN",
         "Infinity", "'a'", "\"a", "\"\\", "\"\\x\"", "\"\\u12\"", "\"\\u12g4\"", "\"\n\"", "\"\t\"", "[", "[1", "[1,", "[1,]", "[,1]",
         "[1 2]", "{", "{\"a\"", "{\"a\":", "{\"a\":1", "{\"a\":1,", "{\"a\":1,}", "{a:1}", "{1:1}", "{\"a\" 1}", "{,}", "[}", "{]",
         "[1}", "{\"a\":1]", "1 2", "{} {}", "[] x", "// c\n1", "/**/1", "\v1", "\xef\xbb\xbf""1", "\xa0""1", "1e999", "-1e309" };
     for (size_t i = 0; i < ARRAY_COUNT(bad); i++)
-        if (parse(bad[i]) != ERR_PARSE) test_fail(__FILE__, __LINE__, "not refused: %s", bad[i]);
+        if (parse(bad[i]) != ERR_PARSE) test_fail(__FILE__, __LINE__, "not rejected: %s", bad[i]);
 }
 
-TEST(malformed_utf8_surrogates_and_nul_are_refused)
+TEST(invalid_utf8_lone_surrogates_and_nul_are_rejected)
 {
     static const char *const bad[] = { "\"\x80\"", "\"\xc0\x80\"", "\"\xe0\x80\x80\"", "\"\xed\xa0\x80\"", "\"\xf5\x80\x80\x80\"", "\"\xc3\"",
         "\"\xf0\x9f\x98\"", "\"\\ud800\"", "\"\\ud800x\"", "\"\\ud800\\u0041\"", "\"\\udc00\"", "\"\\u0000\"", "{\"\\u0000\":1}",
         "{\"\xff\":1}" };
     for (size_t i = 0; i < ARRAY_COUNT(bad); i++)
-        if (parse(bad[i]) != ERR_PARSE) test_fail(__FILE__, __LINE__, "not refused: %s", bad[i]);
+        if (parse(bad[i]) != ERR_PARSE) test_fail(__FILE__, __LINE__, "not rejected: %s", bad[i]);
     CHECK_INT(parse_text(text_slice("1\0", 2), NULL), ERR_PARSE);
     CHECK_INT(parse_text(text_slice("\"a\0b\"", 5), NULL), ERR_PARSE);
     CHECK_INT(parse_text(text_slice(NULL, 0), NULL), ERR_PARSE);
 }
 
-TEST(a_mistake_is_shown_by_line_column_and_message)
+TEST(parse_errors_have_a_line_column_and_message)
 {
     struct json_error why;
     CHECK_INT(parse_text(TEXT("{\n  \"a\": 1,\n  \"b\" 2\n}"), &why), ERR_PARSE);
@@ -59,13 +59,13 @@ TEST(a_mistake_is_shown_by_line_column_and_message)
     CHECK_STR(why.message, "expected ':'");
     CHECK_INT(parse_text(TEXT("[1, 2"), &why), ERR_PARSE);
     CHECK_INT(why.column, 6);
-    CHECK_STR(why.message, "unexpected end");
+    CHECK_STR(why.message, "unexpected end of input");
     CHECK_INT(parse_text(TEXT("[1, 02]"), &why), ERR_PARSE);
     CHECK_INT(why.column, 5);
     CHECK_STR(why.message, "a number must not start with 0");
 }
 
-TEST(duplicate_keys_are_refused_at_the_second_one)
+TEST(duplicate_key_is_reported_at_its_second_occurrence)
 {
     struct json_error why;
     CHECK_INT(parse_text(TEXT("{\"b\":1,\"a\":2,\n\"b\":3,\"a\":4}"), &why), ERR_EXISTS);
@@ -87,7 +87,7 @@ static struct text_builder nested(unsigned depth)
     return source;
 }
 
-TEST(depth_is_bounded_below_at_and_above_its_limit)
+TEST(parser_enforces_the_depth_limit)
 {
     for (int i = -1; i <= 1; i++) {
         struct text_builder source = nested((unsigned)((int)LIMIT_JSON_DEPTH_MAX + i));
@@ -102,7 +102,7 @@ TEST(depth_is_bounded_below_at_and_above_its_limit)
     CHECK_INT(rc, ERR_TOO_DEEP);
 }
 
-TEST(nodes_are_bounded_below_at_and_above_their_limit)
+TEST(parser_enforces_the_node_limit)
 {
     struct json *root;
     struct json_error why;
@@ -119,7 +119,7 @@ TEST(nodes_are_bounded_below_at_and_above_their_limit)
     CHECK_STR(why.message, "too many values");
 }
 
-TEST(numbers_are_bounded_in_length)
+TEST(parser_limits_the_length_of_numbers)
 {
     char digits[66] = { 0 };
     memset(digits, '1', 63);
@@ -128,7 +128,7 @@ TEST(numbers_are_bounded_in_length)
     CHECK_INT(parse(digits), ERR_PARSE);
 }
 
-TEST(numbers_that_are_passed_on_stay_as_they_were_written)
+TEST(numbers_keep_their_original_notation_when_rewritten)
 {
     const char *source = "{\"7.5\\\"8\":[7.0,-0,1e2,2.50],\"a\":{\"b\":9007199254740993,\"c\":12,\"d\":-3.25},\"e\":\"1.0\",\"f\":100000000000000000000}";
     struct json *root = NULL;
@@ -142,7 +142,7 @@ TEST(numbers_that_are_passed_on_stay_as_they_were_written)
     json_free(root);
 }
 
-TEST(a_large_object_is_read_fast_and_its_duplicate_found)
+TEST(duplicate_key_is_detected_in_a_large_object)
 {
     struct text_builder source = { 0 };
     text_append_cstr(&source, "{");

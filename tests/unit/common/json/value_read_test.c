@@ -1,4 +1,4 @@
-/* Access to parsed values: kinds, conversions and their limits, defaults, copies, equality. */
+/* Tests the accessors for parsed JSON values: types, conversions, range checks, defaults and equality. */
 #include "common/json/value.h"
 #include "tests/unit/test.h"
 
@@ -10,7 +10,7 @@ static struct json *parsed(const char *source)
     return root;
 }
 
-TEST(members_are_found_by_exact_key)
+TEST(field_lookup_is_case_sensitive)
 {
     struct json *root = parsed("{\"Name\":\"a\",\"name\":\"b\",\"list\":[1,2,3]}");
     CHECK_STR(json_text_or(root, "name", "-"), "b");
@@ -26,7 +26,7 @@ TEST(members_are_found_by_exact_key)
     json_free(root);
 }
 
-TEST(missing_values_have_no_kind_and_no_content)
+TEST(accessors_handle_missing_values)
 {
     struct text string;
     bool is_true;
@@ -46,7 +46,7 @@ TEST(missing_values_have_no_kind_and_no_content)
     json_free(NULL);
 }
 
-TEST(naturals_are_exact_up_to_2_53_and_larger_ones_come_as_text)
+TEST(unsigned_integers_from_2_pow_53_must_be_strings)
 {
     struct json *root = parsed("[0,9007199254740991,9007199254740992,-1,1.5,1e3,\"18446744073709551615\",\"18446744073709551616\",\"x\",\"\","
                                "\"-1\",true,null]");
@@ -77,7 +77,7 @@ TEST(integers_may_be_negative)
     json_free(root);
 }
 
-TEST(conversions_refuse_other_kinds)
+TEST(conversions_reject_other_types)
 {
     struct json *root = parsed("{\"t\":\"a\\u00e9\",\"b\":true,\"n\":1.5,\"z\":null,\"o\":{}}");
     struct text string;
@@ -100,7 +100,7 @@ TEST(conversions_refuse_other_kinds)
     json_free(root);
 }
 
-TEST(equality_ignores_the_order_of_members_only)
+TEST(equality_ignores_field_order_but_not_element_order)
 {
     struct json *a = parsed("{\"x\":[1,{\"p\":1,\"q\":2}],\"y\":\"t\",\"z\":null}");
     struct json *b = parsed("{\"z\":null,\"y\":\"t\",\"x\":[1.0,{\"q\":2,\"p\":1}]}");

@@ -1,11 +1,11 @@
-/* The writer: commas, escapes, numbers, and that everything it writes is read back to the same value. */
+/* Tests the JSON writer: separators, escapes, number formatting and round trips. */
 #include <math.h>
 #include <stdlib.h>
 
 #include "common/json/value.h"
 #include "tests/unit/test.h"
 
-TEST(objects_and_arrays_get_their_commas)
+TEST(writer_separates_fields_and_elements_with_commas)
 {
     struct text_builder out = { 0 };
     struct json_writer w = json_writer_of(&out);
@@ -30,7 +30,8 @@ TEST(objects_and_arrays_get_their_commas)
     text_builder_free(&out);
 }
 
-/* A text of this length with `special` at this place, or nowhere when that is outside. */
+/* Checks the output for a string of `length` characters with `special` at `position`. If `position` is out of range,
+ * the string has no special character. */
 static void check_text(size_t length, size_t place, const char *special, const char *escaped)
 {
     struct text_builder source = { 0 }, expected = { 0 }, out = { 0 };
@@ -48,7 +49,7 @@ static void check_text(size_t length, size_t place, const char *special, const c
     text_builder_free(&out);
 }
 
-TEST(what_needs_care_is_found_at_every_place_of_a_text)
+TEST(special_characters_are_handled_at_every_offset)
 {
     static const char *const specials[][2] = { { "\"", "\\\"" }, { "\\", "\\\\" }, { "\n", "\\n" }, { "\x01", "\\u0001" },
                                                { "\xff", "\xef\xbf\xbd" }, { "\xc3\xa9", "\xc3\xa9" }, { "\x7f", "\x7f" } };
@@ -66,7 +67,7 @@ static void check_number(double value, const char *expected)
     text_builder_free(&out);
 }
 
-TEST(numbers_are_the_shortest_that_read_back)
+TEST(writer_uses_the_shortest_number_that_round_trips)
 {
     check_number(0, "0");
     check_number(-0.0, "-0");
@@ -81,7 +82,8 @@ TEST(numbers_are_the_shortest_that_read_back)
     check_number((double)INFINITY, "null");
 }
 
-/* Replicated state holds these texts: however they are made, they are the first "%g" that reads back. */
+/* Checks that `value` is formatted like "%g" at the lowest precision that round-trips. The format must never change,
+ * because these strings are stored in the replicated state. */
 static void check_fraction(double value)
 {
     char expected[32];
@@ -93,7 +95,7 @@ static void check_fraction(double value)
     check_number(value, expected);
 }
 
-TEST(fractions_are_the_first_g_that_reads_back)
+TEST(fractions_match_the_shortest_printf_g_format)
 {
     uint64_t state = 7;
     for (int i = 0; i < 60000; i++) {
@@ -102,9 +104,11 @@ TEST(fractions_are_the_first_g_that_reads_back)
         double decimal = (double)digits / pow(10, (double)(state >> 7 & 15) + 1), sign = i % 2 == 0 ? 1 : -1;
         check_fraction(sign * decimal);
         check_fraction(sign * nextafter(decimal, (double)INFINITY));
-        check_fraction(sign * ldexp((double)(state >> 11 | UINT64_C(1) << 52), (int)(state >> 3 & 127) % 67 - 66));   /* all bits random */
+        /* Use a fully random mantissa. */
+        check_fraction(sign * ldexp((double)(state >> 11 | UINT64_C(1) << 52), (int)(state >> 3 & 127) % 67 - 66));
     }
-    for (int exponent = -14; exponent < 53; exponent++) {           /* where the gap below a double is half the gap above */
+    /* At a power of two, the gap to the previous double is half the gap to the next. */
+    for (int exponent = -14; exponent < 53; exponent++) {
         double power = ldexp(1, exponent);
         check_fraction(power);
         check_fraction(nextafter(power, 0));
@@ -114,7 +118,7 @@ TEST(fractions_are_the_first_g_that_reads_back)
     check_fraction(nextafter(1e-4, 1));
 }
 
-TEST(integers_above_2_53_are_written_as_text)
+TEST(integers_from_2_pow_53_are_written_as_strings)
 {
     struct text_builder out = { 0 };
     struct json_writer w = json_writer_of(&out);
@@ -143,7 +147,7 @@ TEST(strings_are_escaped_and_invalid_utf8_is_replaced)
     text_builder_free(&out);
 }
 
-TEST(a_document_is_written_as_it_was_read)
+TEST(document_round_trips)
 {
     static const char source[] = "{\"b\":[1,-2.5,\"x\\ny\",true,false,null,{},[]],\"a\":{\"\\\"k\":1e+300}}";
     struct json *root, *again;

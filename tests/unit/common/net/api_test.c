@@ -1,4 +1,4 @@
-/* Routes, keys, pages and the error shape, without a server. */
+/* Tests routing, API keys, pagination and the error format without starting a server. */
 #include "common/net/api.h"
 #include "tests/unit/test.h"
 
@@ -22,7 +22,7 @@ TEST(routes_are_found_by_method_and_segments)
     CHECK_INT(found(HTTP_POST, "/a", &match), 1);
     CHECK_INT(found(HTTP_GET, "/a/x y", &match), 2);
     CHECK_TEXT(match.params[0], "x y");
-    CHECK_INT(found(HTTP_GET, "/a/special", &match), 3);          /* the literal one wins */
+    CHECK_INT(found(HTTP_GET, "/a/special", &match), 3); /* A literal segment takes precedence over a parameter. */
     CHECK_INT(found(HTTP_POST, "/a/g/py#1/move", &match), 4);
     CHECK_INT(match.params_count, 2);
     CHECK_TEXT(match.params[1], "py#1");
@@ -31,7 +31,7 @@ TEST(routes_are_found_by_method_and_segments)
     static const char *const nothing[] = { "", "/", "a", "/a/", "/a//", "/ab", "/a/x/y", "/a/g/p/move/", "//a" };
     for (size_t i = 0; i < ARRAY_COUNT(nothing); i++) CHECK_INT(found(HTTP_GET, nothing[i], &match), -404);
 }
-TEST(keys_give_roles)
+TEST(api_keys_map_to_roles)
 {
     static const struct api_key keys[] = { { "k1", "ci", API_ROLE_OPERATOR, NULL }, { "k2", "boss", API_ROLE_ADMIN, NULL } };
     const char *actor;
@@ -57,7 +57,7 @@ TEST(request_ids_are_checked)
     CHECK(api_is_request_id(text_slice(long_id, 128)));
     CHECK(!api_is_request_id(text_slice(long_id, 129)));
 }
-TEST(a_page_knows_whether_there_is_more)
+TEST(pagination_reports_has_more)
 {
     struct text_builder out = { 0 };
     struct json_writer w;
@@ -77,7 +77,7 @@ TEST(a_page_knows_whether_there_is_more)
     CHECK(text_ends_with(text_builder_view(&out), "\"has_more\":false}"));
     text_builder_free(&out);
 }
-TEST(a_page_ends_behind_what_fills_it)
+TEST(page_ends_after_the_item_that_reaches_the_size_limit)
 {
     struct api_page page = { .limit = 5, .offset = 2 };
     CHECK(!api_page_takes(&page, 1, 0) && api_page_takes(&page, 2, LIMIT_PAGE_BYTES_MAX) && api_page_takes(&page, 3, LIMIT_PAGE_BYTES_MAX - 1));
@@ -85,7 +85,7 @@ TEST(a_page_ends_behind_what_fills_it)
     CHECK(!api_page_takes(&page, 4, LIMIT_PAGE_BYTES_MAX) && !api_page_takes(&page, 5, 0));
     CHECK_INT((int64_t)page.limit, 2);
 }
-TEST(errors_have_one_shape_whatever_the_text)
+TEST(error_body_is_valid_json_for_any_message)
 {
     struct text_builder out = { 0 };
     api_append_error(&out, "a \"b\" \\ \n \xC3\xA9 \xFF\xC3", "some_code", "r-1", ",\"limit_bytes\":5");

@@ -1,4 +1,5 @@
-/* Connections in use live longer than any timeout of ours or of the libraries: the clock of this process is turned on between uses. */
+/* Tests that no timeout in perun or its libraries closes an active connection. The test advances the process clock
+ * between requests. */
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -7,12 +8,12 @@
 #include "tests/unit/common/net/fixture.h"
 #include "tests/unit/common/net/identity.h"
 
-#define STEP_S 50                        /* longer than any timeout but that of an idle HTTP connection: LIMIT_KEEPALIVE_TIMEOUT_MS */
+#define STEP_S 50 /* Exceeds every timeout except the HTTP idle timeout, LIMIT_KEEPALIVE_TIMEOUT_MS. */
 #define STEPS 12
 
 static time_t turned_s;
 
-/* Instead of the C library's, for libuv and libwebsockets too. */
+/* Overrides the C library function to shift the time, which also affects libuv and libwebsockets. */
 int clock_gettime(clockid_t clock, struct timespec *out)
 {
     int rc = (int)syscall(SYS_clock_gettime, clock, out);
@@ -22,7 +23,7 @@ int clock_gettime(clockid_t clock, struct timespec *out)
 
 struct uses {
     struct websocket *socket;
-    struct connection *kept;             /* HTTP, several requests */
+    struct connection *kept; /* Persistent HTTP connection, used for several requests. */
     int echoes, pieces, answers, ends;
     bool is_open, has_echo, has_piece, has_answer, is_over;
 };
@@ -128,12 +129,12 @@ static void live_long(const struct net_loop_options *loop_options, struct http_s
     fixture_close(&f);
 }
 
-TEST(connections_in_use_outlive_every_timeout)
+TEST(active_connections_never_time_out)
 {
     live_long(NULL, (struct http_server_options){ 0 });
 }
 
-TEST(connections_in_use_outlive_every_timeout_over_tls)
+TEST(active_tls_connections_never_time_out)
 {
     struct identity identity;
     identity_make(&identity);

@@ -1,3 +1,4 @@
+/* Implements the HTTP and WebSocket test fixture. See fixture.h. */
 #include "tests/unit/common/net/fixture.h"
 
 #include <stdlib.h>
@@ -112,7 +113,7 @@ bool fixture_wait(struct fixture *f, const bool *is_done)
 {
     bool has_come = net_loop_run_until(f->loop, is_done, TEST_PATIENCE_MS) == 0;
     if (!has_come)
-        fprintf(stderr, "waited %u ms in vain; seen: %d requests (last %s), %d refused, %d gone, %d messages, %d closes\n", TEST_PATIENCE_MS, f->requests,
+        fprintf(stderr, "timed out after %u ms: %d requests (last %s), %d refused, %d disconnects, %d messages, %d closes\n", TEST_PATIENCE_MS, f->requests,
                 f->last_path, f->refused, f->gone, f->messages, f->closes);
     return has_come;
 }

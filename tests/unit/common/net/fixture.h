@@ -1,4 +1,5 @@
-/* A server and its clients on one loop, with real sockets on loopback. The handler is scripted by path. */
+/* Test fixture that runs an HTTP server and its clients on one event loop, over loopback sockets. The request path
+ * selects the server's behaviour. */
 #pragma once
 
 #include "common/net/http_client.h"
@@ -13,32 +14,33 @@ struct fixture {
     struct net_loop *loop;
     struct http_server *server;
     struct http_handler handler;
-    struct http_request *held;           /* of /hold and /stream, unanswered */
+    struct http_request *held; /* The open request to /hold or /stream, which the test must complete. */
     int requests, gone, refused;
     char last_path[FIXTURE_TEXT_BYTES];
-    char base[64];                       /* http://127.0.0.1:PORT */
+    char base[64]; /* Base URL, such as http://127.0.0.1:PORT. */
     struct websocket_handler socket_handler;
-    struct websocket *socket;            /* accepted last */
+    struct websocket *socket; /* The most recently accepted WebSocket. */
     int messages, closes;
     unsigned close_code;
     bool is_held, is_gone, has_message, is_closed;
-    bool is_persistent;                  /* the calls of fixture_start */
+    bool is_persistent; /* If true, fixture_start() uses persistent connections. */
 };
 
-struct answer {                          /* what a client call got */
+/* The result of a client request. */
+struct answer {
     bool is_done;
     int calls, error, pieces;
     const char *refusal;
     unsigned status;
-    char echo[FIXTURE_TEXT_BYTES];       /* header x-echo */
+    char echo[FIXTURE_TEXT_BYTES]; /* Value of the x-echo response header. */
     struct text_builder body;
 };
 
 void fixture_open(struct fixture *f);
-/* The base is https if server_options name a certificate. */
+/* Opens the fixture with custom options. The server uses HTTPS if server_options specifies a certificate. */
 void fixture_open_with(struct fixture *f, const struct net_loop_options *loop_options, struct http_server_options server_options);
 void fixture_close(struct fixture *f);
-/* Runs the loop until *is_done; false after 5 s. */
+/* Runs the loop until *is_done is true. Returns false after TEST_TIMEOUT_MS. */
 bool fixture_wait(struct fixture *f, const bool *is_done);
 struct http_client_request *fixture_start(struct fixture *f, struct answer *answer, enum http_method method, const char *path,
                                           struct text body);

@@ -1,3 +1,4 @@
+/* Tests the parser for HTTP request lines, status lines and headers. */
 #include "common/net/http_head.h"
 #include "tests/unit/test.h"
 
@@ -6,7 +7,7 @@
 #include "common/base/mem.h"
 #include "common/base/rng.h"
 
-/* 0 or the status of the refusal; 1 if the head is incomplete. */
+/* Returns 0 if the request head is valid, 1 if it is incomplete, and the HTTP error status otherwise. */
 static unsigned read_request(const char *source)
 {
     struct http_problem why = {0};
@@ -20,7 +21,7 @@ static unsigned read_request(const char *source)
     return is_good ? 0 : why.status;
 }
 
-TEST(a_request_head_is_read_with_lower_case_names)
+TEST(request_head_is_parsed_with_lowercase_header_names)
 {
     char source[] = "GET /a%20b?x=1 HTTP/1.1\r\nHost: h\r\nX-API-Key:  secret \r\nTraceparent:\r\nContent-Length: 12\r\n\r\nrest";
     struct http_head head;
@@ -36,13 +37,13 @@ TEST(a_request_head_is_read_with_lower_case_names)
     CHECK(head.has_length && head.length == 12 && head.keep_alive);
 }
 
-TEST(what_two_parsers_could_read_differently_is_refused)
+TEST(ambiguous_requests_are_rejected_to_prevent_smuggling)
 {
 #define HOST "Host: h\r\n"
     CHECK_INT(read_request("GET / HTTP/1.1\r\n" HOST "\r\n"), 0);
     CHECK_INT(read_request("GET / HTTP/1.1\n" HOST "\r\n"), 400);
     CHECK_INT(read_request("GET / HTTP/1.1\r\nHost: h\n\n"), 400);
-    CHECK_INT(read_request("GET / HTTP/1.1\r\n" HOST "A: b\r\n c\r\n\r\n"), 400);              /* folded */
+    CHECK_INT(read_request("GET / HTTP/1.1\r\n" HOST "A: b\r\n c\r\n\r\n"), 400); /* Obsolete line folding. */
     CHECK_INT(read_request("GET / HTTP/1.1\r\n" HOST "A : b\r\n\r\n"), 400);
     CHECK_INT(read_request("GET / HTTP/1.1\r\n" HOST "A: b\r\r\n\r\n"), 400);
     CHECK_INT(read_request("GET / HTTP/1.1\r\n" HOST "no colon\r\n\r\n"), 400);
@@ -61,7 +62,7 @@ TEST(what_two_parsers_could_read_differently_is_refused)
     CHECK_INT(read_request("POST / HTTP/1.1\r\n" HOST "Transfer-Encoding: identity\r\n\r\n"), 411);
 }
 
-TEST(request_lines_are_strict)
+TEST(request_line_is_parsed_strictly)
 {
     CHECK_INT(read_request("GET  / HTTP/1.1\r\n" HOST "\r\n"), 400);
     CHECK_INT(read_request("GET / HTTP/1.1 \r\n" HOST "\r\n"), 400);
@@ -77,7 +78,7 @@ TEST(request_lines_are_strict)
     CHECK_INT(read_request("BREW /pot HTTP/1.1\r\n" HOST "\r\n"), 0);
 }
 
-TEST(the_absolute_form_keeps_its_path)
+TEST(absolute_form_target_is_reduced_to_path_and_query)
 {
     char source[] = "GET http://h:80/a?b HTTP/1.1\r\nHost: h\r\n\r\n";
     struct http_head head;
@@ -95,7 +96,7 @@ static struct text repeated(struct text_builder *out, const char *head, const ch
     return text_builder_view(out);
 }
 
-TEST(limits_of_heads)
+TEST(url_and_header_limits_are_enforced)
 {
     struct text_builder out = {0};
     CHECK_INT(read_request(repeated(&out, "GET /", "a", LIMIT_URL_BYTES_MAX - 1, " HTTP/1.1\r\n" HOST "\r\n").data), 0);
@@ -114,7 +115,7 @@ TEST(limits_of_heads)
     text_builder_free(&out);
 }
 
-TEST(the_end_of_a_head_is_found_in_any_split)
+TEST(end_of_head_is_detected_in_incremental_input)
 {
     const char *source = "GET / HTTP/1.1\r\nHost: h\r\n\r\nbody\n";
     size_t scanned = 0, length = strlen(source) - 5;
@@ -122,7 +123,7 @@ TEST(the_end_of_a_head_is_found_in_any_split)
     CHECK_INT(http_head_end(text_slice(source, length), &scanned), length);
 }
 
-TEST(connection_tokens_decide_about_keep_alive)
+TEST(connection_header_controls_keep_alive)
 {
     struct http_head head;
     struct http_problem why;
@@ -134,7 +135,7 @@ TEST(connection_tokens_decide_about_keep_alive)
     CHECK(http_head_read_request(old_alive, strlen(old_alive), &head, &why) && head.keep_alive);
 }
 
-TEST(percent_escapes)
+TEST(percent_escapes_are_decoded)
 {
     struct arena arena = {0};
     struct text out;
@@ -147,7 +148,7 @@ TEST(percent_escapes)
     arena_free(&arena);
 }
 
-TEST(an_answer_head_is_read)
+TEST(response_head_is_parsed)
 {
     char source[] = "HTTP/1.1 421 Misdirected Request\r\nContent-Length: 0\r\n\r\n";
     struct http_head head;
@@ -160,7 +161,7 @@ TEST(an_answer_head_is_read)
     CHECK(!http_head_read_answer(broken, strlen(broken), &head, &why));
 }
 
-TEST(random_changes_of_a_head_never_break_the_reader)
+TEST(random_mutations_do_not_crash_the_head_parser)
 {
     static const char source[] = "POST /a%20b?x=1 HTTP/1.1\r\nHost: h\r\nX-A: b, c\r\nConnection: close\r\nContent-Length: 12\r\n\r\n";
     struct rng rng;
@@ -173,7 +174,8 @@ TEST(random_changes_of_a_head_never_break_the_reader)
         struct http_problem why;
         size_t scanned = 0, length = http_head_end(text_slice(copy, sizeof source - 1), &scanned);
         if (length != 0 && length != HTTP_HEAD_BROKEN) {
-            char *exact = mem_strndup(copy, length);     /* so that the sanitizer sees a byte too many */
+            /* Use a buffer of the exact size so that AddressSanitizer detects overreads. */
+            char *exact = mem_strndup(copy, length);
             good += http_head_read_request(exact, length, &head, &why);
             free(exact);
         }

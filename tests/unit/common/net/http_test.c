@@ -1,3 +1,4 @@
+/* Tests the HTTP server and client against each other. */
 #include "tests/unit/common/net/fixture.h"
 
 #include <arpa/inet.h>
@@ -9,7 +10,7 @@
 #include "common/base/mem.h"
 #include "common/net/mailbox.h"
 
-TEST(requests_of_every_method_are_answered)
+TEST(server_responds_to_every_method)
 {
     struct fixture f;
     struct answer answer;
@@ -38,7 +39,7 @@ TEST(requests_of_every_method_are_answered)
     fixture_close(&f);
 }
 
-TEST(large_bodies_go_both_ways)
+TEST(large_request_and_response_bodies_are_transferred)
 {
     struct fixture f;
     struct answer answer;
@@ -66,7 +67,7 @@ TEST(a_body_over_the_limit_gets_413_with_the_limit)
     CHECK_INT(answer.error, 0);
     CHECK_INT(answer.status, 413);
     CHECK_STR(text_builder_cstr(&answer.body),
-              "{\"error\":\"the body is over the limit\",\"code\":\"body_too_large\",\"request_id\":\"r-1\",\"limit_bytes\":1048576}");
+              "{\"error\":\"the request body exceeds the size limit\",\"code\":\"body_too_large\",\"request_id\":\"r-1\",\"limit_bytes\":1048576}");
     CHECK_INT(f.requests, 0);
     CHECK_INT(f.refused, 1);
     answer_free(&answer);
@@ -74,7 +75,7 @@ TEST(a_body_over_the_limit_gets_413_with_the_limit)
     fixture_close(&f);
 }
 
-TEST(a_held_request_is_answered_later)
+TEST(response_can_be_deferred)
 {
     struct fixture f;
     struct answer answer;
@@ -92,7 +93,7 @@ TEST(a_held_request_is_answered_later)
     fixture_close(&f);
 }
 
-TEST(a_client_that_leaves_is_told_once)
+TEST(client_disconnect_is_reported_once)
 {
     struct fixture f;
     struct answer answer;
@@ -100,7 +101,7 @@ TEST(a_client_that_leaves_is_told_once)
     struct http_client_request *request = fixture_start(&f, &answer, HTTP_GET, "/hold", TEXT(""));
     CHECK(fixture_wait(&f, &f.is_held));
     http_client_cancel(request);
-    CHECK_INT(answer.calls, 0);                          /* never inside the call */
+    CHECK_INT(answer.calls, 0); /* The callback must not run inside http_client_cancel(). */
     CHECK(fixture_wait(&f, &f.is_gone));
     CHECK_INT(f.gone, 1);
     CHECK_INT(answer.calls, 1);
@@ -109,7 +110,7 @@ TEST(a_client_that_leaves_is_told_once)
     CHECK_INT(f.gone, 1);
 }
 
-TEST(what_was_taken_is_read_after_the_client_has_left)
+TEST(detached_request_stays_readable_after_the_client_disconnects)
 {
     struct fixture f;
     struct answer answer;
@@ -127,7 +128,7 @@ TEST(what_was_taken_is_read_after_the_client_has_left)
     fixture_close(&f);
 }
 
-TEST(an_unanswered_request_is_gone_when_the_loop_stops)
+TEST(pending_request_is_canceled_when_the_loop_stops)
 {
     struct fixture f;
     struct answer answer;
@@ -139,7 +140,7 @@ TEST(an_unanswered_request_is_gone_when_the_loop_stops)
     CHECK_INT(answer.error, ERR_CANCELED);
 }
 
-TEST(a_silent_server_is_a_timeout_and_a_missing_one_unreachable)
+TEST(client_reports_timeout_unreachable_and_invalid_url)
 {
     struct fixture f;
     struct answer answer = {0}, unreachable = {0}, unresolved = {0};
@@ -175,7 +176,7 @@ static void on_stream_done(void *arg, const struct http_response *response)
     answer->is_done = true;
 }
 
-TEST(a_stream_arrives_in_pieces_and_ends)
+TEST(streamed_response_arrives_incrementally_and_ends)
 {
     struct fixture f;
     struct answer answer = {0};
@@ -207,11 +208,11 @@ static int raw_client(const struct fixture *f)
     return fd;
 }
 
-TEST(unsent_bytes_of_a_stream_are_told_honestly)
+TEST(stream_reports_its_unsent_bytes)
 {
     struct fixture f;
     fixture_open(&f);
-    int fd = raw_client(&f);                             /* reads nothing */
+    int fd = raw_client(&f); /* This client never reads. */
     CHECK(write(fd, "GET /stream HTTP/1.1\r\nHost: h\r\n\r\n", 34) == 34);
     CHECK(fixture_wait(&f, &f.is_held));
     CHECK_INT(http_stream_unsent_bytes(f.held), 0);
@@ -224,7 +225,7 @@ TEST(unsent_bytes_of_a_stream_are_told_honestly)
     fixture_close(&f);
 }
 
-TEST(a_draining_server_finishes_what_it_has)
+TEST(draining_server_completes_pending_requests)
 {
     struct fixture f;
     struct answer answer, refused = {0};
@@ -246,7 +247,7 @@ static void set_done(void *arg)
     *(bool *)arg = true;
 }
 
-TEST(a_closed_server_frees_its_port_at_once)
+TEST(closed_server_releases_its_port_immediately)
 {
     struct fixture f;
     struct answer answer;
@@ -272,12 +273,13 @@ TEST(a_closed_server_frees_its_port_at_once)
     fixture_close(&f);
 }
 
-TEST(names_are_resolved)
+TEST(host_names_are_resolved)
 {
     struct fixture f;
     struct answer answer;
     fixture_open(&f);
-    snprintf(f.base, sizeof f.base, "http://localhost:%u", http_server_port(f.server));      /* ::1 is tried first and refused */
+    /* The client tries ::1 first, where the connection is refused. */
+    snprintf(f.base, sizeof f.base, "http://localhost:%u", http_server_port(f.server));
     fixture_call(&f, &answer, HTTP_GET, "/", TEXT(""));
     CHECK_INT(answer.status, 200);
     answer_free(&answer);
@@ -296,7 +298,7 @@ TEST(a_call_in_flight_does_not_outlive_its_loop)
     CHECK_INT(answer.error, ERR_CANCELED);
 }
 
-/* ---- server and clients on loops of different threads ---- */
+/* ---- Server and client on separate threads ---- */
 #define CALLS 200
 
 struct caller {
@@ -304,7 +306,7 @@ struct caller {
     struct net_loop *loop;
     int good, left;
     bool is_done;
-    struct mailbox *mailbox;             /* of the server's loop */
+    struct mailbox *mailbox; /* Mailbox of the server's event loop. */
     struct mailbox_item item;
 };
 
@@ -334,7 +336,7 @@ static void on_caller_ready(void *self, struct mailbox_item *item)
     *(bool *)self = true;
 }
 
-TEST(loops_of_two_threads_do_not_disturb_each_other)
+TEST(loops_on_separate_threads_are_independent)
 {
     struct fixture f;
     struct caller caller = {0};
@@ -364,7 +366,7 @@ static void start_late(void *arg)
     f->closes = http_server_open(&server, f->loop, &options, &f->handler, NULL);
 }
 
-TEST(nothing_is_started_on_a_stopping_loop)
+TEST(stopping_loop_rejects_new_connections_and_servers)
 {
     struct fixture f;
     fixture_open(&f);

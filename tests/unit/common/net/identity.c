@@ -1,3 +1,4 @@
+/* Generates self-signed test certificates with OpenSSL. See identity.h. */
 #include "tests/unit/common/net/identity.h"
 
 #include <openssl/pem.h>

@@ -1,4 +1,4 @@
-/* A self-signed certificate for 127.0.0.1, in files of a folder of its own. */
+/* Creates self-signed test certificates for 127.0.0.1, each in its own temporary directory. */
 #pragma once
 
 #include "common/net/http_server.h"
@@ -8,11 +8,12 @@ struct identity {
 };
 
 void identity_make(struct identity *identity);
-/* Its certificate ends in `valid_s`, which may be negative. */
+/* Creates a certificate that expires in `valid_s` seconds. A negative value creates an expired certificate. */
 void identity_make_for(struct identity *identity, long valid_s);
-void identity_make_between(struct identity *identity, long from_s, long until_s);        /* seconds from now */
+/* Creates a certificate whose validity period is given in seconds relative to now. */
+void identity_make_between(struct identity *identity, long from_s, long until_s);
 void identity_free(struct identity *identity);
-/* Replaces the files of `identity` by those of `other`. */
+/* Replaces the certificate and key files of `identity` with those of `other`. */
 void identity_replace(struct identity *identity, const struct identity *other);
-/* What a server needs to be it. */
+/* Returns the options for an HTTPS server that uses this certificate. */
 struct http_server_options identity_serving(const struct identity *identity);

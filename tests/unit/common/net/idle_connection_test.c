@@ -1,4 +1,5 @@
-/* Persistent calls, against a server that is a plain socket: it sees which connection each one comes by. */
+/* Tests connection reuse in the HTTP client. The server is a raw socket, so the test can see which connection carries
+ * each request. */
 #include "tests/unit/common/net/fixture.h"
 
 #include <arpa/inet.h>
@@ -46,7 +47,8 @@ static void run_until_readable(struct scene *s, int fd)
     }
 }
 
-/* Starts a call and reads it from `fd`; -1: from a new connection. */
+/* Sends a request and reads it from the server-side socket `fd`. If `fd` is -1, accepts a new connection. Returns the
+ * socket. */
 static int ask(struct scene *s, int fd)
 {
     char request[512];
@@ -72,7 +74,7 @@ static bool is_answered(struct scene *s, int fd, const char *answer)
     return fixture_wait(&s->f, &s->answer.is_done) && s->answer.error == 0 && strcmp(text_builder_cstr(&s->answer.body), "ok") == 0;
 }
 
-/* The client has ended it, and has sent nothing before. */
+/* Returns true if the client closes the connection without sending more data. Closes `fd`. */
 static bool has_ended(struct scene *s, int fd)
 {
     char byte;
@@ -82,7 +84,7 @@ static bool has_ended(struct scene *s, int fd)
     return is_end;
 }
 
-TEST(persistent_calls_share_a_connection_until_it_has_been_idle_for_long)
+TEST(persistent_requests_share_a_connection_until_the_idle_timeout)
 {
     struct scene s;
     scene_open(&s);
@@ -98,7 +100,7 @@ TEST(persistent_calls_share_a_connection_until_it_has_been_idle_for_long)
     scene_close(&s);
 }
 
-TEST(a_connection_is_not_used_again_if_the_server_says_so_or_says_too_much)
+TEST(connection_is_not_reused_after_a_close_header_or_extra_data)
 {
     static const char *const answers[] = { "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\nok",
                                            "HTTP/1.0 200 OK\r\ncontent-length: 2\r\n\r\nok", OK OK };
@@ -110,14 +112,14 @@ TEST(a_connection_is_not_used_again_if_the_server_says_so_or_says_too_much)
         int next = ask(&s, -1);
         CHECK(has_ended(&s, fd));
         CHECK(is_answered(&s, next, OK));
-        if (i % 2 == 0) say(next, OK);                   /* while it is idle */
+        if (i % 2 == 0) say(next, OK); /* Send unsolicited data on the idle connection. */
         else shutdown(next, SHUT_WR);
         CHECK(has_ended(&s, next));
     }
     scene_close(&s);
 }
 
-TEST(a_call_that_fails_on_a_used_connection_is_not_repeated_and_leaves_no_answer_for_the_next)
+TEST(failed_request_is_not_retried_and_its_connection_is_closed)
 {
     struct scene s;
     scene_open(&s);
@@ -133,6 +135,6 @@ TEST(a_call_that_fails_on_a_used_connection_is_not_repeated_and_leaves_no_answer
     }
     int fd = ask(&s, -1);
     CHECK(is_answered(&s, fd, OK));
-    scene_close(&s);                                     /* with one that is idle */
+    scene_close(&s); /* Shut down while an idle connection is still open. */
     close(fd);
 }

@@ -1,3 +1,4 @@
+/* Tests the event loop: timers, deferred calls, signals and mailboxes. */
 #include "common/net/loop.h"
 #include "tests/unit/test.h"
 
@@ -31,7 +32,7 @@ TEST(a_timer_repeats_until_it_is_stopped_inside_its_callback)
     CHECK_INT(net_loop_run_until(trace.loop, &trace.is_done, TEST_PATIENCE_MS), 0);
     CHECK_INT(trace.calls, 3);
     CHECK(trace.timer == NULL);
-    net_loop_run(trace.loop);                    /* nothing is left to wait for */
+    net_loop_run(trace.loop); /* Returns immediately because no timer is active. */
     net_loop_close(trace.loop);
 }
 
@@ -48,7 +49,7 @@ static void defer_again(void *arg)
     trace->calls += 10;
 }
 
-TEST(deferred_calls_run_at_the_next_turn)
+TEST(deferred_calls_run_in_the_next_iteration)
 {
     struct trace trace = {0};
     CHECK_INT(net_loop_open(&trace.loop, NULL), 0);
@@ -61,7 +62,7 @@ TEST(deferred_calls_run_at_the_next_turn)
     net_loop_close(trace.loop);
 }
 
-TEST(waiting_for_nothing_times_out)
+TEST(run_until_times_out_if_the_flag_is_never_set)
 {
     struct trace trace = {0};
     CHECK_INT(net_loop_open(&trace.loop, NULL), 0);
@@ -73,13 +74,14 @@ static void set_done(void *arg)
 {
     *(bool *)arg = true;
 }
-TEST(what_the_last_timer_brings_is_seen_before_the_loop_waits_for_more)
+TEST(run_until_sees_a_flag_set_by_a_timer_before_blocking)
 {
     struct trace trace = {0};
     bool is_late = false;
     CHECK_INT(net_loop_open(&trace.loop, NULL), 0);
     struct net_timer *late = net_timer_start(trace.loop, 10000, 0, set_done, &is_late);
-    for (int i = 0; i < 10; i++) uv_run(net_loop_uv(trace.loop), UV_RUN_NOWAIT);    /* what it does for itself at the start is done */
+    /* Let the loop finish its own startup work. */
+    for (int i = 0; i < 10; i++) uv_run(net_loop_uv(trace.loop), UV_RUN_NOWAIT);
     struct net_timer *now = net_timer_start(trace.loop, 0, 0, set_done, &trace.is_done);
     CHECK_INT(net_loop_run_until(trace.loop, &trace.is_done, TEST_PATIENCE_MS), 0);
     CHECK(!is_late);
@@ -96,7 +98,7 @@ TEST(a_loop_with_a_running_timer_stops_and_closes)
     net_loop_stop(trace.loop);
     net_loop_run(trace.loop);
     CHECK_INT(trace.calls, 0);
-    net_loop_close(trace.loop);                  /* frees the timer */
+    net_loop_close(trace.loop); /* Closing the loop also frees the timer. */
 }
 
 static void on_signal(void *arg, int number)
@@ -117,7 +119,7 @@ TEST(signals_arrive_on_the_loop)
     net_loop_close(trace.loop);
 }
 
-TEST(two_loops_live_at_once)
+TEST(two_loops_can_coexist)
 {
     struct net_loop *a, *b;
     CHECK_INT(net_loop_open(&a, NULL), 0);
@@ -126,7 +128,7 @@ TEST(two_loops_live_at_once)
     net_loop_close(b);
 }
 
-/* ---- mailbox ---- */
+/* ---- Mailbox ---- */
 #define POSTERS 3
 #define POSTS 2000
 
@@ -170,7 +172,7 @@ static void on_mailbox_closed(void *arg)
     *(bool *)arg = true;
 }
 
-TEST(posts_of_many_threads_arrive_in_the_order_of_each)
+TEST(mailbox_preserves_the_order_of_each_posting_thread)
 {
     struct net_loop *loop;
     struct office office = {0};
@@ -190,7 +192,7 @@ TEST(posts_of_many_threads_arrive_in_the_order_of_each)
     last->number = POSTS;
     mailbox_post(office.mailbox, &last->item);
     mailbox_close(office.mailbox, on_mailbox_closed, &office.is_closed);
-    CHECK_INT(office.total, POSTERS * POSTS + 1);        /* what is left at close is given out */
+    CHECK_INT(office.total, POSTERS * POSTS + 1); /* Closing the mailbox delivers the remaining items. */
     CHECK_INT(net_loop_run_until(loop, &office.is_closed, TEST_PATIENCE_MS), 0);
     net_loop_close(loop);
 }

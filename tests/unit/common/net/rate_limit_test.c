@@ -1,8 +1,9 @@
+/* Tests the per-address token bucket rate limiter. */
 #include "common/base/limits.h"
 #include "common/net/rate_limit.h"
 #include "tests/unit/test.h"
 
-TEST(a_burst_of_two_seconds_is_admitted_then_the_rate)
+TEST(rate_limit_allows_a_two_second_burst)
 {
     struct rate_limit limit;
     rate_limit_init(&limit, 5);
@@ -18,7 +19,7 @@ TEST(a_burst_of_two_seconds_is_admitted_then_the_rate)
     rate_limit_free(&limit);
 }
 
-TEST(who_was_refused_is_admitted_a_second_later_however_often_it_asks_meanwhile)
+TEST(rejected_requests_do_not_consume_tokens)
 {
     struct rate_limit limit;
     rate_limit_init(&limit, 1);
@@ -28,7 +29,7 @@ TEST(who_was_refused_is_admitted_a_second_later_however_often_it_asks_meanwhile)
     rate_limit_free(&limit);
 }
 
-TEST(the_highest_rate_is_exact_after_a_century)
+TEST(maximum_rate_does_not_overflow_after_a_century)
 {
     struct rate_limit limit;
     const uint64_t century_ms = 36525ull * 86400 * 1000;
@@ -40,7 +41,7 @@ TEST(the_highest_rate_is_exact_after_a_century)
     rate_limit_free(&limit);
 }
 
-TEST(no_limit_admits_everything_and_remembers_nobody)
+TEST(disabled_limit_admits_everything_and_allocates_no_buckets)
 {
     struct rate_limit limit;
     rate_limit_init(&limit, 0);
@@ -49,7 +50,7 @@ TEST(no_limit_admits_everything_and_remembers_nobody)
     rate_limit_free(&limit);
 }
 
-TEST(many_addresses_cost_bounded_memory)
+TEST(number_of_tracked_addresses_is_bounded)
 {
     struct rate_limit limit;
     char address[16];

@@ -1,4 +1,4 @@
-/* Forgery, expiry and key rotation of sealed calls. */
+/* Tests sealed (encrypted and authenticated) requests: forgery, replay, expiry and key rotation. */
 #include "common/net/seal.h"
 #include "tests/unit/test.h"
 
@@ -37,7 +37,7 @@ static bool is_accepted(struct exchange *e, size_t length, uint64_t now_ms)
     return seal_open_request(&e->server, &e->keys, now_ms, &copy, key);
 }
 
-TEST(a_sealed_request_is_accepted_once_unchanged_and_in_time)
+TEST(modified_expired_and_replayed_sealed_requests_are_rejected)
 {
     OWNED(exchange) e = { 0 };
     CHECK(exchange_begin(&e, "w1"));
@@ -63,7 +63,7 @@ TEST(a_sealed_request_is_refused_after_the_window_wraps_or_the_server_restarts)
     }
 }
 
-TEST(nothing_is_sealed_for_another_worker_or_a_recorded_grant)
+TEST(sealing_fails_for_the_wrong_worker_or_a_replayed_grant)
 {
     OWNED(exchange) e = { 0 }, other = { 0 };
     CHECK(!exchange_begin(&other, "w2"));

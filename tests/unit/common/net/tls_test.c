@@ -1,3 +1,4 @@
+/* Tests TLS connections, certificate verification and certificate reloading. */
 #include "common/base/clock.h"
 #include "common/net/tls.h"
 #include "tests/unit/common/net/fixture.h"
@@ -6,7 +7,7 @@
 #include <stdio.h>
 #include <unistd.h>
 
-TEST(calls_go_over_tls)
+TEST(http_works_over_tls)
 {
     struct identity identity;
     struct fixture f;
@@ -24,7 +25,7 @@ TEST(calls_go_over_tls)
     identity_free(&identity);
 }
 
-TEST(a_peer_that_is_not_known_is_not_spoken_to)
+TEST(client_rejects_an_untrusted_server)
 {
     struct identity identity, stranger;
     struct fixture f;
@@ -55,7 +56,8 @@ TEST(a_certificate_for_another_name_is_refused)
     identity_free(&identity);
 }
 
-/* What the client says of a server that is `identity` when it trusts `authority` and looks for `host`. */
+/* Starts a handshake between a server that presents `identity` and a client that trusts `authority` and expects `host`.
+ * Returns the client's error message, or NULL if the client accepts the certificate. */
 static const char *refusal_of(const struct identity *identity, const struct identity *authority, const char *host)
 {
     struct tls_context *server, *client;
@@ -78,7 +80,7 @@ static const char *refusal_of(const struct identity *identity, const struct iden
     return refusal;
 }
 
-TEST(what_is_wrong_with_a_certificate_is_named)
+TEST(certificate_errors_report_the_cause)
 {
     struct identity good, expired, early;
     identity_make(&good);
@@ -86,10 +88,10 @@ TEST(what_is_wrong_with_a_certificate_is_named)
     identity_make_between(&early, 3600, 7200);
     CHECK(refusal_of(&good, &good, "127.0.0.1") == NULL);
     CHECK_STR(refusal_of(&expired, &expired, "127.0.0.1"), "the peer's certificate has expired");
-    CHECK_STR(refusal_of(&early, &early, "127.0.0.1"), "the peer's certificate is not valid yet, by the clock of this host");
+    CHECK_STR(refusal_of(&early, &early, "127.0.0.1"), "the peer's certificate is not valid yet according to this host's clock");
     CHECK_STR(refusal_of(&good, &good, "127.0.0.2"), "the peer's certificate is for another host");
     CHECK_STR(refusal_of(&good, &good, "node2"), "the peer's certificate is for another host");
-    CHECK_STR(refusal_of(&good, &expired, "127.0.0.1"), "the peer's certificate is by an authority that is unknown here");
+    CHECK_STR(refusal_of(&good, &expired, "127.0.0.1"), "the peer's certificate is signed by an unknown certificate authority");
     identity_free(&good);
     identity_free(&expired);
     identity_free(&early);
@@ -115,7 +117,7 @@ TEST(client_certificates_can_be_made_mandatory)
         CHECK_INT(f.requests, has_certificate);
         if (!has_certificate) {
             CHECK_INT(answer.error, ERR_UNREACHABLE);
-            CHECK_STR(answer.refusal, "the peer asks for a certificate");
+            CHECK_STR(answer.refusal, "the peer requires a client certificate");
         }
         fixture_close(&f);
     }
@@ -129,7 +131,7 @@ static int error_of_call(struct fixture *f)
     return answer.error;
 }
 
-TEST(renewed_certificates_are_used_at_once_and_broken_ones_never)
+TEST(renewed_certificate_is_reloaded_and_corrupt_files_are_ignored)
 {
     struct identity identity, renewed;
     struct fixture f;
@@ -147,7 +149,7 @@ TEST(renewed_certificates_are_used_at_once_and_broken_ones_never)
     identity_free(&renewed);
 }
 
-TEST(an_expired_certificate_replaces_none)
+TEST(expired_or_mismatched_certificate_is_not_reloaded)
 {
     struct identity identity, expired, stranger;
     struct tls_context *context;
@@ -160,7 +162,8 @@ TEST(an_expired_certificate_replaces_none)
     CHECK(expires_ms > clock_wall_ms());
     identity_replace(&identity, &expired);
     CHECK_INT((int64_t)tls_context_expires_ms(context), (int64_t)expires_ms);
-    INVARIANT(unlink(identity.cert) == 0 && link(stranger.cert, identity.cert) == 0);          /* and not its key */
+    /* Install a certificate that does not match the key. */
+    INVARIANT(unlink(identity.cert) == 0 && link(stranger.cert, identity.cert) == 0);
     CHECK_INT((int64_t)tls_context_expires_ms(context), (int64_t)expires_ms);
     tls_context_close(context);
     identity_free(&identity);
@@ -195,7 +198,7 @@ static void on_close(void *self, struct websocket *socket, unsigned code, unsign
     peer->code = code;
 }
 
-TEST(web_sockets_go_over_tls)
+TEST(websockets_work_over_tls)
 {
     struct identity identity;
     struct fixture f;
@@ -215,7 +218,7 @@ TEST(web_sockets_go_over_tls)
     identity_free(&identity);
 }
 
-TEST(unusable_files_are_errors_at_the_start)
+TEST(missing_tls_files_fail_at_startup)
 {
     struct net_loop *loop;
     CHECK_INT(net_loop_open(&loop, &(struct net_loop_options){ .tls_ca_file = "/nowhere/ca.pem" }), ERR_INVALID);
@@ -230,8 +233,9 @@ TEST(unusable_files_are_errors_at_the_start)
     net_loop_close(loop);
 }
 
-/* A megabyte of certificates and 27 ms for each would make every start of a pipeline behind TLS slow. */
-TEST(contexts_share_the_authorities_of_the_system)
+/* Loading the system CA certificates takes 1 MB and 27 ms. Doing this for every context would slow down the start of
+ * each pipeline that uses TLS. */
+TEST(contexts_share_the_system_ca_store)
 {
     static const struct tls_files none = { 0 };
     struct tls_context *contexts[11];

@@ -1,10 +1,11 @@
+/* Tests the encoding and decoding of WebSocket frames. */
 #include "common/net/websocket_frame.h"
 #include "common/base/rng.h"
 #include "tests/unit/test.h"
 
 static const uint8_t mask[4] = { 0x12, 0x34, 0x56, 0x78 };
 
-/* What a server finds first in `data`. */
+/* Initializes `d` as a server-side decoder and returns the first result of decoding `data`. */
 static enum websocket_found find(struct websocket_decoder *d, const void *data, size_t length)
 {
     struct bytes rest = bytes_of(data, length);
@@ -23,7 +24,7 @@ static unsigned breach_of(const void *data, size_t length)
 
 #define BREACH(literal) breach_of("" literal, sizeof(literal) - 1)
 
-TEST(frames_of_every_length_survive_encoding_and_decoding_byte_by_byte)
+TEST(frames_round_trip_when_decoded_byte_by_byte)
 {
     static char text[70000];
     memset(text, 'a', sizeof text);
@@ -44,7 +45,7 @@ TEST(frames_of_every_length_survive_encoding_and_decoding_byte_by_byte)
     }
 }
 
-TEST(fragments_become_one_message_with_a_ping_between)
+TEST(fragments_are_reassembled_around_a_ping)
 {
     static const char data[] = "\x01\x80\0\0\0\0" "\x89\x81\0\0\0\0p" "\x00\x82\0\0\0\0he" "\x80\x81\0\0\0\0y";
     struct bytes rest = bytes_of(data, sizeof data - 1);
@@ -58,24 +59,24 @@ TEST(fragments_become_one_message_with_a_ping_between)
     websocket_decoder_free(&d);
 }
 
-TEST(breaches_have_their_codes)
+TEST(protocol_violations_map_to_close_codes)
 {
-    CHECK_INT(BREACH("\x81\x01x"), 1002);                            /* no mask */
-    CHECK_INT(BREACH("\xc1\x81\0\0\0\0x"), 1002);                    /* reserved bit */
-    CHECK_INT(BREACH("\x83\x81"), 1002);                             /* unknown opcodes */
+    CHECK_INT(BREACH("\x81\x01x"), 1002); /* Unmasked frame. */
+    CHECK_INT(BREACH("\xc1\x81\0\0\0\0x"), 1002); /* Reserved bit is set. */
+    CHECK_INT(BREACH("\x83\x81"), 1002); /* Unknown opcodes. */
     CHECK_INT(BREACH("\x8b\x81"), 1002);
-    CHECK_INT(BREACH("\x09\x81"), 1002);                             /* fragmented ping */
-    CHECK_INT(BREACH("\x89\xfe"), 1002);                             /* long ping */
-    CHECK_INT(BREACH("\x80\x81"), 1002);                             /* continuation of nothing */
-    CHECK_INT(BREACH("\x01\x80\0\0\0\0\x01\x80"), 1002);             /* message inside a message */
-    CHECK_INT(BREACH("\x82\x81"), 1003);                             /* binary */
+    CHECK_INT(BREACH("\x09\x81"), 1002); /* Fragmented ping. */
+    CHECK_INT(BREACH("\x89\xfe"), 1002); /* Ping longer than 125 bytes. */
+    CHECK_INT(BREACH("\x80\x81"), 1002); /* Continuation frame without an initial frame. */
+    CHECK_INT(BREACH("\x01\x80\0\0\0\0\x01\x80"), 1002); /* New message before the previous message is complete. */
+    CHECK_INT(BREACH("\x82\x81"), 1003); /* Binary frames are not supported. */
     CHECK_INT(BREACH("\x81\x81\0\0\0\0\xff"), 1007);
-    CHECK_INT(BREACH("\x81\xfe\x03\xe9\0\0\0\0"), 1009);             /* 1001 bytes */
+    CHECK_INT(BREACH("\x81\xfe\x03\xe9\0\0\0\0"), 1009); /* 1001 bytes exceeds the size limit. */
     CHECK_INT(BREACH("\x81\xff\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\0"), 1009);
-    CHECK_INT(BREACH("\x81\xfe\x03\xe8\0\0\0\0"), 0);                /* 1000 bytes */
+    CHECK_INT(BREACH("\x81\xfe\x03\xe8\0\0\0\0"), 0); /* 1000 bytes is exactly the size limit. */
 }
 
-TEST(a_message_cannot_grow_over_its_bound_by_fragments)
+TEST(size_limit_applies_to_fragmented_messages)
 {
     struct websocket_decoder d = { .expects_mask = true, .message_bytes_max = 3 };
     static const char data[] = "\x01\x82\0\0\0\0ab" "\x80\x82\0\0\0\0cd";
@@ -85,7 +86,7 @@ TEST(a_message_cannot_grow_over_its_bound_by_fragments)
     websocket_decoder_free(&d);
 }
 
-TEST(close_frames)
+TEST(close_frames_are_decoded_and_validated)
 {
     struct websocket_decoder d;
     CHECK_INT(find(&d, "\x88\x80\0\0\0\0", 6), WEBSOCKET_FOUND_CLOSE);
@@ -93,7 +94,7 @@ TEST(close_frames)
     CHECK_INT(find(&d, "\x88\x84\0\0\0\0\x0f\xa1ok", 10), WEBSOCKET_FOUND_CLOSE);
     CHECK_INT(d.close_code, 4001);
     CHECK_INT(BREACH("\x88\x81\0\0\0\0\x03"), 1002);
-    CHECK_INT(BREACH("\x88\x82\0\0\0\0\x03\xed"), 1002);             /* 1005 must not be sent */
+    CHECK_INT(BREACH("\x88\x82\0\0\0\0\x03\xed"), 1002); /* Close code 1005 is reserved and must not be sent. */
     CHECK_INT(BREACH("\x88\x83\0\0\0\0\x03\xe8\xff"), 1007);
     char payload[WEBSOCKET_CONTROL_BYTES_MAX], reason[200];
     memset(reason, 'r', sizeof reason - 1);
@@ -109,7 +110,7 @@ TEST(a_client_refuses_masked_frames)
     websocket_decoder_free(&d);
 }
 
-TEST(random_bytes_never_break_the_decoder)
+TEST(random_bytes_do_not_crash_the_decoder)
 {
     struct rng rng;
     rng_init(&rng, 7);

@@ -1,3 +1,4 @@
+/* Tests WebSocket connections between a client and a server. */
 #include "tests/unit/common/net/fixture.h"
 
 #include <signal.h>
@@ -8,7 +9,8 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 
-struct peer {                            /* the dialled end */
+/* The client side of a connection. */
+struct peer {
     struct websocket_handler handler;
     struct websocket *socket;
     bool is_open, is_closed, has_message;
@@ -101,7 +103,7 @@ TEST(close_codes_arrive_on_both_sides)
     fixture_close(&f);
 }
 
-TEST(what_was_queued_before_a_close_arrives)
+TEST(messages_queued_before_close_are_delivered)
 {
     struct fixture f;
     struct peer peer;
@@ -115,20 +117,20 @@ TEST(what_was_queued_before_a_close_arrives)
     fixture_close(&f);
 }
 
-TEST(an_aborted_socket_is_1006_for_the_other_side)
+TEST(peer_sees_close_code_1006_after_an_abort)
 {
     struct fixture f;
     struct peer peer;
     CHECK(open_pair(&f, &peer));
     websocket_abort(f.socket);
-    CHECK_INT(f.closes, 0);                              /* never inside the call */
+    CHECK_INT(f.closes, 0); /* The callback must not run inside websocket_abort(). */
     CHECK(fixture_wait(&f, &peer.is_closed));
     CHECK_INT(peer.code, 1006);
     CHECK_INT(f.closes, 1);
     fixture_close(&f);
 }
 
-TEST(a_refused_handshake_tells_its_status)
+TEST(rejected_handshake_reports_the_http_status)
 {
     struct fixture f;
     struct peer peer;
@@ -137,7 +139,7 @@ TEST(a_refused_handshake_tells_its_status)
     CHECK(fixture_wait(&f, &peer.is_closed));
     CHECK_INT(peer.http_status, 401);
     CHECK_INT(peer.opens, 0);
-    dial(&f, &peer, "/other", "right");                  /* answered as a plain GET */
+    dial(&f, &peer, "/other", "right"); /* The server treats this path as an ordinary GET request. */
     CHECK(fixture_wait(&f, &peer.is_closed));
     CHECK_INT(peer.http_status, 200);
     CHECK_INT(f.closes, 0);
@@ -145,7 +147,7 @@ TEST(a_refused_handshake_tells_its_status)
     fixture_close(&f);
 }
 
-TEST(a_dial_to_nobody_fails_once)
+TEST(connection_failure_is_reported_once)
 {
     struct fixture f;
     struct peer peer;
@@ -167,7 +169,7 @@ TEST(a_full_queue_is_an_error)
     CHECK(open_pair(&f, &peer));
     char *data = mem_zalloc(LIMIT_WS_MESSAGE_BYTES_MAX);
     int sent = 0, rc = 0;
-    while (sent < 100 && rc == 0) {                      /* the loop does not run: nobody reads */
+    while (sent < 100 && rc == 0) { /* The loop is not running, so the peer does not read. */
         rc = websocket_send(f.socket, text_slice(data, LIMIT_WS_MESSAGE_BYTES_MAX));
         sent += rc == 0;
     }
@@ -177,17 +179,17 @@ TEST(a_full_queue_is_an_error)
     fixture_close(&f);
 }
 
-TEST(both_sides_may_have_much_to_say_at_once)
+TEST(simultaneous_large_sends_do_not_deadlock)
 {
     struct fixture f;
     struct peer peer;
     CHECK(open_pair(&f, &peer));
     char *data = mem_zalloc(LIMIT_WS_MESSAGE_BYTES_MAX);
-    for (int i = 0; i < 3; i++) {                        /* more than the kernel holds, in either direction */
+    for (int i = 0; i < 3; i++) { /* Send more than the kernel can buffer, in both directions. */
         CHECK_INT(websocket_send(f.socket, text_slice(data, LIMIT_WS_MESSAGE_BYTES_MAX)), 0);
         CHECK_INT(websocket_send(peer.socket, text_slice(data, LIMIT_WS_MESSAGE_BYTES_MAX)), 0);
     }
-    while (peer.messages < 6) {                          /* its own come back */
+    while (peer.messages < 6) { /* The client receives three messages from the server and three echoes. */
         peer.has_message = false;
         CHECK(fixture_wait(&f, &peer.has_message));
     }
@@ -196,7 +198,7 @@ TEST(both_sides_may_have_much_to_say_at_once)
     fixture_close(&f);
 }
 
-TEST(stopping_the_loop_closes_dialled_and_accepted_sockets_once)
+TEST(stopping_the_loop_closes_every_socket_once)
 {
     struct fixture f;
     struct peer peers[20];
@@ -209,7 +211,7 @@ TEST(stopping_the_loop_closes_dialled_and_accepted_sockets_once)
     for (size_t i = 0; i < ARRAY_COUNT(peers); i++) CHECK_INT(peers[i].closes, 1);
 }
 
-/* The child dials, says that it is open with a message, and waits to be killed. */
+/* Runs in a child process. Connects, sends one message to signal readiness, and waits to be killed. */
 static void run_child(const char *base)
 {
     struct fixture f = {0};
@@ -223,7 +225,7 @@ static void run_child(const char *base)
     _exit(1);
 }
 
-TEST(a_killed_peer_is_seen_at_once)
+TEST(killed_peer_is_detected_immediately)
 {
     struct fixture f;
     fixture_open(&f);
@@ -237,7 +239,7 @@ TEST(a_killed_peer_is_seen_at_once)
     fixture_close(&f);
 }
 
-/* Sends a message every 10 ms of the loop's time; how many until one is refused, at most `most`. */
+/* Sends a message every 10 ms until a send fails or `max_count` is reached. Returns the number of messages sent. */
 static int send_until_refused(struct fixture *f, int most, int *rc)
 {
     static char data[16384];
@@ -252,7 +254,8 @@ static int send_until_refused(struct fixture *f, int most, int *rc)
     return sent;
 }
 
-/* Until the peer has made room for everything: on a busy machine it reads later than the patience is long. */
+/* Waits until the send queue is empty. On a busy machine, even a healthy peer may take longer to read than the send
+ * timeout allows. */
 static bool wait_until_all_is_sent(struct fixture *f)
 {
     bool never = false;
@@ -260,7 +263,7 @@ static bool wait_until_all_is_sent(struct fixture *f)
     return websocket_unsent_bytes(f->socket) == 0;
 }
 
-TEST(a_peer_that_stops_reading_is_refused_after_the_patience_and_holds_little)
+TEST(send_times_out_before_the_queue_fills_if_the_peer_stops_reading)
 {
     struct fixture f;
     int rc;
@@ -269,11 +272,13 @@ TEST(a_peer_that_stops_reading_is_refused_after_the_patience_and_holds_little)
     if (child == 0) run_child(f.base);
     CHECK(fixture_wait(&f, &f.has_message));
     websocket_set_patience(f.socket, 300);
-    for (int i = 0; i < 100; i++) CHECK(send_until_refused(&f, 1, &rc) == 1 && wait_until_all_is_sent(&f));      /* it reads */
+    /* Sends succeed while the peer is reading. */
+    for (int i = 0; i < 100; i++) CHECK(send_until_refused(&f, 1, &rc) == 1 && wait_until_all_is_sent(&f));
     kill(child, SIGSTOP);
     CHECK(send_until_refused(&f, 1000, &rc) < 1000);
     CHECK_INT(rc, ERR_FULL);
-    CHECK(websocket_unsent_bytes(f.socket) < LIMIT_WS_QUEUE_BYTES_MAX / 2);        /* not for the bytes */
+    /* The send failed because of the timeout, not the queue size limit. */
+    CHECK(websocket_unsent_bytes(f.socket) < LIMIT_WS_QUEUE_BYTES_MAX / 2);
     kill(child, SIGKILL);
     waitpid(child, NULL, 0);
     fixture_close(&f);

@@ -7,7 +7,7 @@
 static struct text_builder result;
 static struct text_builder source_built;
 
-/* A copy of exactly the right size, so that the address sanitizer sees every step too far. */
+/* Compiles a tightly sized heap copy of the source, so that AddressSanitizer detects reads past its end. */
 static int compile(struct program **out, struct text source, enum vpl_mode mode, struct diag_list *why)
 {
     const struct program_param params[] = { { TEXT("host"), TEXT("b1") }, { TEXT("topic"), TEXT("default/in") } };

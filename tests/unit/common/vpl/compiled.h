@@ -1,17 +1,19 @@
-/* Compiling in tests: diagnostics as one short text, the program as its dump. */
+/* Test helpers that compile VPL and return the diagnostics or the program as a string. */
 #pragma once
 
 #include "common/vpl/program.h"
 #include "tests/unit/test.h"
 
-/* "E030 1:24|W013 2:5", "" if there are none; static storage, valid until the next call. */
+/* Returns codes and positions, such as "E030 1:24|W013 2:5", or "" if there are no diagnostics. The result is valid
+ * until the next call. */
 const char *codes_of(const char *source);
 const char *codes_of_text(struct text source, enum vpl_mode mode);
-/* The text form of section 10 without excerpts: "f:1:24: error E030: ... (hint)\n". */
+/* Returns the formatted diagnostics without source excerpts, such as "f:1:24: error E030: ... (hint)\n". */
 const char *messages_of(const char *source);
-/* The dump of a program that compiles, warnings or not; "" if it does not. */
+/* Returns the dump of the compiled program, or "" if the source has errors. */
 const char *dump_of(const char *source);
-/* `count` times `piece` between `before` and `after`; static storage of its own, valid until the next call. */
+/* Returns `count` copies of `piece` between `before` and `after`. The result is valid until the next call of
+ * repeated(). */
 struct text repeated(const char *before, const char *piece, unsigned count, const char *after);
 
 #define CHECK_CODES(source, expected) CHECK_STR(codes_of(source), expected)

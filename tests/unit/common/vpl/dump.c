@@ -77,7 +77,8 @@ static void dump_operands(const struct program *p, const struct instruction *in,
     }
 }
 
-/* Addresses count from the start of the code, so that one expression does not move the text of another. */
+/* Addresses are relative to the start of the code, so that changing one expression does not affect the dump of
+ * another. */
 static void dump_code(const struct program *p, struct program_code code, struct text_builder *out)
 {
     for (uint32_t i = 0; i < code.count; i++) {
@@ -187,7 +188,7 @@ static void dump_recall(const struct program *p, const struct program_recall *re
 {
     text_append_char(out, '\n');
     for (uint32_t i = 0; i < recall->values_count; i++) {
-        text_append_format(out, "   given %u: value %u of this event, %u remembered\n", recall->earlier_count + i, i, recall->values[i].events);
+        text_append_format(out, "   given %u: value %u of this event, %u stored\n", recall->earlier_count + i, i, recall->values[i].events);
         dump_code(p, recall->values[i].value.code, out);
     }
     for (uint32_t i = 0; i < recall->earlier_count; i++)
@@ -233,7 +234,7 @@ static void dump_match(const struct program *p, const struct program_match *matc
         dump_condition_of_step(p, "again if", &step->again, out);
     }
     for (uint32_t i = 0; i < match->negations_count; i++) {
-        text_append_format(out, "   not input %u behind %x\n", match->negations[i].input, match->negations[i].active);
+        text_append_format(out, "   not input %u after %x\n", match->negations[i].input, match->negations[i].active);
         dump_condition_of_step(p, "if", &match->negations[i].condition, out);
     }
     for (uint32_t i = 0; i < match->captures_count; i++) {
@@ -370,7 +371,7 @@ void program_dump(const struct program *p, struct text_builder *out)
         dump_code(p, function->code, out);
     }
     for (uint32_t i = 0; i < p->types_count; i++) {
-        if (p->types[i].feeds_count == 0) continue;         /* a mere name */
+        if (p->types[i].feeds_count == 0) continue; /* No stream reads this type. */
         text_append_format(out, "type %.*s%s%s", TEXT_ARGS(p->types[i].name), p->types[i].is_declared ? " declared" : "",
                            p->types[i].has_from ? " from" : "");
         dump_feeds(p, "feeds", p->types[i].feeds, p->types[i].feeds_count, out);

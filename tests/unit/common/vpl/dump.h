@@ -1,4 +1,4 @@
-/* A compiled program as text, in the order of its tables: what tests compare. */
+/* Dumps a compiled program as text, for comparison in tests. */
 #pragma once
 
 #include "common/vpl/program.h"

@@ -1,18 +1,19 @@
-/* The list as a whole: order, limit, text form; and bytes that are no program. */
+/* Tests the ordering, truncation and formatting of diagnostics, and compiling arbitrary input. */
 #include "common/base/rng.h"
 #include "tests/unit/common/vpl/compiled.h"
 
-TEST(diagnostics_are_sorted_and_cut_at_twenty)
+TEST(diagnostics_are_sorted_and_limited_to_twenty)
 {
     CHECK_STR(codes_of_text(repeated("", "foo\n", 20, ""), VPL_CHECK),
               "W022 1:1|W022 2:1|W022 3:1|W022 4:1|W022 5:1|W022 6:1|W022 7:1|W022 8:1|W022 9:1|W022 10:1|W022 11:1|W022 12:1|W022 13:1|"
               "W022 14:1|W022 15:1|W022 16:1|W022 17:1|W022 18:1|W022 19:1|W022 20:1");
+    /* Errors take priority over warnings. */
     CHECK_STR(codes_of_text(repeated("", "foo\n", 30, "let a = ;"), VPL_CHECK),
               "W022 1:1|W022 2:1|W022 3:1|W022 4:1|W022 5:1|W022 6:1|W022 7:1|W022 8:1|W022 9:1|W022 10:1|W022 11:1|W022 12:1|W022 13:1|"
-              "W022 14:1|W022 15:1|W022 16:1|W022 17:1|W022 18:1|E014 31:9|E013 31:10|+12");       /* why it is refused is not cut */
+              "W022 14:1|W022 15:1|W022 16:1|W022 17:1|W022 18:1|E014 31:9|E013 31:10|+12");
 }
 
-TEST(an_error_beyond_the_limit_still_refuses_the_program)
+TEST(an_error_beyond_the_limit_still_rejects_the_program)
 {
     struct program *program = NULL;
     struct diag_list why = { 0 };
@@ -25,7 +26,7 @@ TEST(an_error_beyond_the_limit_still_refuses_the_program)
     diag_list_free(&why);
 }
 
-TEST(the_text_form_shows_the_line_and_counts_the_rest)
+TEST(text_output_shows_the_source_line_and_the_omitted_count)
 {
     struct diag_list why = { 0 };
     struct text_builder out = { 0 };
@@ -35,7 +36,7 @@ TEST(the_text_form_shows_the_line_and_counts_the_rest)
     vpl_diag_text(&out, &(struct vpl_file){ "dir/f.vpl", source }, &why);
     CHECK_STR(text_builder_cstr(&out),
               "dir/f.vpl:2:6: error E014: `\xc3\xa9` is not allowed in a name "
-              "(names have `a` to `z`, digits and `_`; a field with another name is `Type[\"...\"]`)\n"
+              "(names may contain only ASCII letters, digits and `_`; use `Type[\"...\"]` to read a field with any other name)\n"
               "  \tlet \xc3\xa9 = 2\n  \t    ^\n"
               "dir/f.vpl:2:8: error E013: expected a name, found `=`\n"
               "  \tlet \xc3\xa9 = 2\n  \t      ^\n");
@@ -44,13 +45,13 @@ TEST(the_text_form_shows_the_line_and_counts_the_rest)
     struct text many = repeated("", "foo\n", 22, "");
     CHECK_INT(vpl_compile(&program, many, NULL, &why), 0);
     vpl_diag_text(&out, &(struct vpl_file){ "f", many }, &why);
-    CHECK(text_ends_with(text_builder_view(&out), "\nf: 2 more\n"));
+    CHECK(text_ends_with(text_builder_view(&out), "\nf: 2 more not shown\n"));
     text_builder_free(&out);
     diag_list_free(&why);
     program_free(program);
 }
 
-/* The excerpt of the only diagnostic of a program. */
+/* Returns the source excerpt of the program's only diagnostic. */
 static const char *excerpt_of(struct text source)
 {
     static char excerpt[2048];
@@ -66,7 +67,7 @@ static const char *excerpt_of(struct text source)
     return excerpt;
 }
 
-TEST(the_caret_stands_under_wide_and_combining_characters_and_tabs)
+TEST(the_caret_aligns_after_tabs_and_wide_or_combining_characters)
 {
     CHECK_STR(excerpt_of(TEXT("let a = \"\xe6\xbc\xa2\xe5\xad\x97\" $")), "  let a = \"\xe6\xbc\xa2\xe5\xad\x97\" $\n                 ^\n");
     CHECK_STR(excerpt_of(TEXT("let a = \"e\xcc\x81\" $")), "  let a = \"e\xcc\x81\" $\n              ^\n");
@@ -74,7 +75,7 @@ TEST(the_caret_stands_under_wide_and_combining_characters_and_tabs)
     CHECK_STR(excerpt_of(TEXT("let a =\t1\t$")), "  let a =\t1\t$\n         \t \t^\n");
 }
 
-TEST(an_excerpt_shows_nothing_that_steers_a_terminal)
+TEST(excerpts_replace_terminal_control_characters)
 {
     CHECK_STR(excerpt_of(TEXT("let a = 1 # \x1b[2J\x07\xc2\x9b\x7f\r x\xff")),
               "  let a = 1 # \xef\xbf\xbd[2J\xef\xbf\xbd\xef\xbf\xbd\xef\xbf\xbd\xef\xbf\xbd x\xef\xbf\xbd\n                        ^\n");
@@ -86,7 +87,8 @@ TEST(a_long_line_is_shown_around_the_caret)
     memset(before, 'x', 61);
     memset(behind, 'x', 39);
     before[61] = behind[39] = '\0';
-    /* 100 columns fit whole; of 101 the caret's neighbourhood is shown: 60 columns in front of it, 39 behind. */
+    /* A line of 100 columns is shown in full. A longer line is truncated to 60 columns before the caret and 39 after
+     * it. */
     CHECK(strstr(excerpt_of(repeated("let a = 1 #", "x", 88, "\xff")), "\xe2\x80\xa6") == NULL);
     snprintf(expected, sizeof expected, "  \xe2\x80\xa6%.60s\xef\xbf\xbd\n   %60s^\n", before, "");
     CHECK_STR(excerpt_of(repeated("let a = 1 #", "x", 89, "\xff")), expected);
@@ -97,7 +99,7 @@ TEST(a_long_line_is_shown_around_the_caret)
     CHECK_STR(excerpt_of(text_of(source)), expected);
 }
 
-TEST(an_empty_program_is_a_program)
+TEST(an_empty_program_is_valid)
 {
     CHECK_CODES("", "");
     CHECK_CODES("\n\n  # nothing\n", "");
@@ -112,7 +114,7 @@ static const char *const pieces[] = {
     "emit", "config:", "import ", "context ", "timer(", ".to(C, topic: \"${a}\")", ".from(C)", "\xff", "\xc3\xa9", ">>", "Stream<",
 };
 
-/* Only that it comes back, and that a refused program says why. */
+/* Checks only that the compiler returns, and that it fails exactly when it reports an error. */
 static void compile_any(struct text source)
 {
     const char *codes = codes_of_text(source, VPL_DEPLOY);

@@ -1,15 +1,15 @@
-/* Windows and sequences; and constructs that are not built: read, checked as far as their arguments go, one E090 each. */
+/* Tests the diagnostics for windows, aggregates, sequences and unsupported operators. */
 #include "tests/unit/common/vpl/compiled.h"
 
 #define FROM MQ "stream S = A.from(Mq, topic: \"t\")"
 
-TEST(each_operator_of_a_later_tier_is_one_e090)
+TEST(each_unsupported_operator_reports_one_e090)
 {
     CHECK_CODES(FROM ".fork(anything [1, {2}]).order_by(x)", "E090 2:35|E090 2:59");
     CHECK_STR(messages_of(FROM ".map(x)"), "f:2:35: error E090: `.map` is not supported yet (use `.select`)\n");
 }
 
-TEST(windows_are_positive_and_single)
+TEST(a_stream_has_at_most_one_window_of_positive_size)
 {
     CHECK_CODES(FROM ".window(10s, sliding: 5s)", "");
     CHECK_CODES("let d = 10s\n" FROM ".window(session: d)", "");
@@ -42,10 +42,10 @@ TEST(aggregates_are_checked)
     CHECK_CODES(FROM ".aggregate(n: count())", "");
     CHECK_CODES(FROM ".window(5).aggregate(a: count()).aggregate(b: count())", "E011 2:67");
     CHECK_STR(messages_of(FROM ".window(5).aggregate(n: x)"),
-              "f:2:58: error E073: field `x` outside an aggregate (`last(x)`)\n");
+              "f:2:58: error E073: field `x` must be used inside an aggregate function (for example, `last(x)`)\n");
 }
 
-TEST(having_belongs_behind_an_aggregate)
+TEST(having_should_follow_an_aggregate)
 {
     CHECK_CODES(FROM ".having(x > 1)", "W010 2:35");
     CHECK_CODES(FROM ".window(5).aggregate(n: count()).having(n > 1 and m)", "W013 2:84");

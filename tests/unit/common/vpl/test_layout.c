@@ -1,7 +1,7 @@
-/* Layout (1.4): where statements and blocks end. */
+/* Tests the layout rules, which determine where statements and blocks end. */
 #include "tests/unit/common/vpl/compiled.h"
 
-TEST(a_statement_goes_on_as_long_as_the_grammar_allows)
+TEST(a_statement_continues_as_long_as_the_grammar_allows)
 {
     CHECK_CODES("stream A = B\n.where(x > 1)\n   .emit(x:\nx)", "W031 1:12");
     CHECK_CODES("let a = 1 +\n2\n* 3", "");
@@ -21,14 +21,14 @@ TEST(minus_and_open_brackets_begin_a_statement_at_its_indentation)
               "function f params 1 locals 1 stack 2 reads\n    0 local 0\n    1 local 0\n    2 subtract\n    3 return\n");
 }
 
-TEST(return_takes_its_value_from_its_own_line)
+TEST(a_return_value_must_be_on_the_same_line)
 {
     CHECK_STR(dump_of("fn f(x):\n  return\n  x\n"),
               "function f params 1 locals 1 stack 1 reads\n    0 null\n    1 return\n    2 local 0\n    3 return\n");
     CHECK_CODES("fn f(x):\n  return (x +\n1)\n", "");
 }
 
-TEST(a_shallower_line_ends_a_block)
+TEST(a_dedent_ends_a_block)
 {
     CHECK_CODES("fn f(x):\n    if x:\n        1\n    else:\n        2\nlet a = 1\n", "");
     CHECK_CODES("fn f(x):\n    x\n  .y\n", "E013 3:3");
@@ -37,7 +37,7 @@ TEST(a_shallower_line_ends_a_block)
     CHECK_CODES("fn f(x):\n\tif x:\n\t\t1\n", "");
 }
 
-TEST(a_block_may_stand_on_the_headers_line)
+TEST(a_block_may_be_on_its_header_line)
 {
     CHECK_CODES("fn f(x): x\nlet a = f(1)\n", "");
     CHECK_CODES("fn f(x): if x: 1\nelse: 2\n", "");
@@ -64,7 +64,7 @@ TEST(event_fields_end_with_their_indentation)
     CHECK_CODES("event A:\n  x: int\nx: int\n", "W022 3:1|E013 3:2");
 }
 
-TEST(blocks_nest_like_brackets)
+TEST(blocks_count_toward_the_nesting_limit)
 {
     struct text_builder source = { 0 };
     text_append_cstr(&source, "fn f(x):\n");
@@ -82,7 +82,7 @@ TEST(blocks_nest_like_brackets)
     text_builder_free(&source);
 }
 
-TEST(parsing_goes_on_at_the_next_declaration)
+TEST(parsing_resumes_at_the_next_declaration)
 {
     CHECK_CODES("let a = )\nlet b = (\nstream C = A.where(\nfn g(): foo()\n", "E013 1:9|E015 2:9|E015 3:19|E050 4:9");
     CHECK_CODES("stream A = = B\nx := 1\nstream D = A.where(y)\n", "E013 1:12|E040 2:1");

@@ -1,7 +1,7 @@
-/* Tokens: literals, escapes, comments, what is no token. */
+/* Tests the lexing of literals, escapes, comments and invalid characters. */
 #include "tests/unit/common/vpl/compiled.h"
 
-TEST(strange_characters_are_reported_where_they_stand)
+TEST(invalid_characters_are_reported_at_their_position)
 {
     CHECK_CODES("let a = 1 ; let b = 2", "E014 1:11");
     CHECK_CODES("let a = 1\nlet b = $\n", "E014 2:9|E013 3:1");
@@ -38,7 +38,7 @@ TEST(escapes_are_decoded_or_reported)
     CHECK_STR(dump_of("let a = \"\\u{e9}\\u00e9\\d\\n\""), "load a at 1:9\n    0 constant \"\xc3\xa9\xc3\xa9\\\\d\\x0a\"\n    1 return\n");
 }
 
-TEST(numbers_end_at_the_limits_of_their_types)
+TEST(out_of_range_numbers_are_rejected)
 {
     CHECK_CODES("let a = 9223372036854775807", "");
     CHECK_CODES("let a = -9223372036854775808", "");
@@ -59,13 +59,13 @@ TEST(durations_are_whole_milliseconds)
     CHECK_STR(dump_of("let a = [1ms, 2s, 3m, 4h, 5d, 6000us, 7000000ns]"),
               "load a at 1:9\n    0 constant [1ms, 2000ms, 180000ms, 14400000ms, 432000000ms, 6ms, 7ms]\n    1 return\n");
     CHECK_CODES("let a = 1us", "W018 1:9");
-    CHECK_STR(messages_of("let a = 1500us"), "f:1:9: warning W018: rounded up to 2 ms\n");
+    CHECK_STR(messages_of("let a = 1500us"), "f:1:9: warning W018: duration is rounded up to 2 ms\n");
     CHECK_CODES("let a = 9223372036854775807ms", "");
     CHECK_CODES("let a = 9223372036854776s", "E016 1:9");
     CHECK_CODES("let a = 1h30m", "E016 1:9");
 }
 
-TEST(timestamps_are_checked_by_the_calendar)
+TEST(timestamps_must_be_valid_dates)
 {
     CHECK_STR(dump_of("let a = [@1970-01-01, @2024-02-29T12:00:00.123456Z, @2026-03-01T10:00:00+02:00, @0001-01-01]"),
               "load a at 1:9\n    0 constant [@0, @1709208000123, @1772352000000, @-62135596800000]\n    1 return\n");
@@ -78,7 +78,7 @@ TEST(timestamps_are_checked_by_the_calendar)
     CHECK_CODES("let a = @2023-01-01T00:00:00-5m", "");
 }
 
-TEST(long_names_and_strings_are_refused)
+TEST(long_names_and_strings_are_rejected)
 {
     CHECK_STR(codes_of_text(repeated("let ", "a", 128, " = 1"), VPL_CHECK), "");
     CHECK_STR(codes_of_text(repeated("let ", "a", 129, " = 1"), VPL_CHECK), "E094 1:5");
@@ -86,7 +86,7 @@ TEST(long_names_and_strings_are_refused)
     CHECK_STR(codes_of_text(repeated("let a = \"", "a", 8193, "\""), VPL_CHECK), "E094 1:9");
 }
 
-TEST(the_source_has_a_limit)
+TEST(source_size_is_limited)
 {
     CHECK_STR(codes_of_text(repeated("", " ", 64 * 1024, ""), VPL_CHECK), "");
     CHECK_STR(codes_of_text(repeated("", " ", 64 * 1024 + 1, ""), VPL_CHECK), "E019 1:1");

@@ -1,4 +1,4 @@
-/* What the engine gets: routes, conditions, items, topics, connectors. */
+/* Tests the routes, conditions, items, topics and connectors of compiled programs. */
 #include "tests/unit/common/vpl/compiled.h"
 
 TEST(a_filter_pipeline_becomes_a_route_a_predicate_and_a_sink)
@@ -14,7 +14,7 @@ TEST(a_filter_pipeline_becomes_a_route_a_predicate_and_a_sink)
               "  to Mq qos 1\n   topic \"hot\"\n");
 }
 
-TEST(predicates_exist_for_comparisons_joined_by_logic)
+TEST(simple_conditions_compile_to_predicates)
 {
     CHECK_STR(dump_of("let m = 5\nstream S = E.where(not (a.b == \"x\" or 3 < c) and f and g in [1, 2] and h != m and i is not null)"),
               "load m at 1:9\n    0 constant 5\n    1 return\n"
@@ -84,7 +84,7 @@ TEST(items_and_types_of_built_events)
                  "  print all\n  log error data\n") != NULL);
 }
 
-TEST(topics_are_pieces)
+TEST(topic_templates_are_split_into_segments)
 {
     CHECK(strstr(dump_of("let g = \"z\"\nstream S = E.to(Cluster, topic: \"a/${b.c}/$$d/${g}\", qos: 0, retain: true)"),
                  "  to Cluster qos 0 retained\n   topic \"a/\"\n   topic b.c\n    0 field b.c\n    1 return\n   topic \"/$d/\"\n   topic \n"
@@ -92,7 +92,7 @@ TEST(topics_are_pieces)
     CHECK(strstr(dump_of("stream S = E.to(Cluster)"), "   topic \"default/in\"\n") != NULL);
 }
 
-TEST(connectors_of_the_cluster_are_hidden_by_those_of_the_program)
+TEST(program_connectors_shadow_cluster_connectors)
 {
     CHECK(strstr(dump_of("stream S = E.from(Cluster)"), "connector Cluster mqtt external host=\"b1\" topic=\"default/in\"\n") != NULL);
     CHECK(strstr(dump_of("connector Cluster = mqtt(host: \"own\", topic: \"t\")\nstream S = E.from(Cluster)"),
@@ -112,11 +112,11 @@ TEST(loops_and_branches_of_functions)
     CHECK_STR(dump_of("fn f(n):\n  while n > 0:\n    n := n - 1\n"),
               "function f params 1 locals 4 stack 2 reads\n"
               "    0 while slots 1 flag 0\n    1 local 0\n    2 constant 0\n    3 greater\n    4 jump_unless_true 11\n"
-              "    5 while_turn slots 1 else 11\n    6 local 0\n    7 constant 1\n    8 subtract\n    9 set_local 0\n    10 jump 1\n"
+              "    5 while_next slots 1 else 11\n    6 local 0\n    7 constant 1\n    8 subtract\n    9 set_local 0\n    10 jump 1\n"
               "    11 null\n    12 return\n");
 }
 
-TEST(functions_read_what_those_they_call_read)
+TEST(function_reads_include_those_of_callees)
 {
     CHECK(strstr(dump_of("fn f(x): g(x) + a\nfn g(x): b.c\nstream S = E.where(f(d) > 1)"),
                  "function f params 1 locals 1 stack 2 reads a b.c\n")
@@ -124,7 +124,7 @@ TEST(functions_read_what_those_they_call_read)
     CHECK(strstr(dump_of("fn f(x): g(x) + a\nfn g(x): b.c\nstream S = E.where(f(d) > 1)"), "type E feeds S.0 reads a b.c d\n") != NULL);
 }
 
-TEST(functions_are_statements_of_the_program)
+TEST(functions_count_as_statements)
 {
     struct program *program = NULL;
     struct diag_list why = { 0 };

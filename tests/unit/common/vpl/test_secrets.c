@@ -1,3 +1,4 @@
+/* Tests masking and restoring connector secrets in source text. */
 #include "common/vpl/secrets.h"
 
 #include "tests/unit/common/vpl/compiled.h"
@@ -18,7 +19,7 @@ static const char *restored(const char *source, const char *stored)
     return text_builder_cstr(&result);
 }
 
-TEST(programs_are_shown_without_their_passwords)
+TEST(passwords_are_masked)
 {
     CHECK_STR(shown("connector A = mqtt(host: \"h\", username: \"u\", password: \"p\\\"w\", port: 1) # p\nstream S = X.from(A, topic: \"t\")"),
               "connector A = mqtt(host: \"h\", username: \"u\", password: \"***\", port: 1) # p\nstream S = X.from(A, topic: \"t\")");
@@ -38,7 +39,7 @@ TEST(programs_are_shown_without_their_passwords)
     CHECK_STR(shown(""), "");
 }
 
-TEST(connectors_that_are_commented_out_are_shown_without_their_passwords)
+TEST(passwords_in_commented_out_connectors_are_masked)
 {
     CHECK_STR(shown("# connector A = mqtt(host: \"h\",\n#   password: \"p#w\")\nlet b = 1"),
               "# connector A = mqtt(host: \"h\",\n#   password: \"***\")\nlet b = 1");
@@ -59,20 +60,20 @@ TEST(connectors_that_are_commented_out_are_shown_without_their_passwords)
 #define SITE(password) "connector B = mqtt(url: \"mqtt://u:" password "@h\") # mine\n"
 #define STORED PLANT("\"h\"", "\"a\\\\b\"") SITE("pw")
 
-TEST(a_program_that_was_read_and_is_sent_back_keeps_its_passwords)
+TEST(a_resubmitted_masked_program_keeps_its_passwords)
 {
     CHECK_STR(restored("# new\n" SITE("***") "let b = 1\n" PLANT("\"h\"", "\"***\""), STORED), "# new\n" SITE("pw") "let b = 1\n" PLANT("\"h\"", "\"a\\\\b\""));
     CHECK_STR(restored(PLANT("\"h\"", "\"new\""), STORED), PLANT("\"h\"", "\"new\""));
     static const char globals[] = "let pw = \"x\"\nlet h = \"h\"\n" PLANT("h", "pw") "# connector C = mqtt(password: \"old\")\n";
-    CHECK_STR(restored(shown(globals), globals), globals);                   /* word for word the whole program */
+    CHECK_STR(restored(shown(globals), globals), globals); /* An unchanged program is restored completely. */
 }
 
-TEST(stored_passwords_go_only_where_they_went)
+TEST(passwords_are_restored_only_in_unchanged_connectors)
 {
     static const struct { const char *source, *stored; } cases[] = {
         { PLANT("\"elsewhere\"", "\"***\""), STORED },
         { "connector B = mqtt(url: \"mqtt://u:***@elsewhere\")", STORED },
-        { "connector A = mqtt(host: \"h\", password: \"***\")", STORED },                                 /* no longer by TLS */
+        { "connector A = mqtt(host: \"h\", password: \"***\")", STORED }, /* TLS was removed. */
         { "connector C = mqtt(host: \"h\", tls: true, password: \"***\")", STORED },
         { "let pw = \"***\"\n" PLANT("\"h\"", "pw") "stream S = X.emit(v: pw)", STORED },
         { "let pw = \"***\"\n" PLANT("\"h\"", "pw") "stream S = X.emit(v: pw)", "let pw = \"x\"\n" PLANT("\"h\"", "pw") },
@@ -87,7 +88,7 @@ TEST(stored_passwords_go_only_where_they_went)
     CHECK_CODES("connector C = http(url: \"http://h/x?a=new&key=***\")", "E034 1:25");
 }
 
-TEST(references_stand_only_for_what_is_not_shown)
+TEST(env_and_file_references_are_restricted_to_sensitive_parameters)
 {
     CHECK_CODES("connector C = mqtt(host: \"h\", password: \"env:HOME\", username: \"env:PERUN_SECRET_USER\")", "E034 1:41");
     CHECK_CODES("connector C = mqtt(url: \"file:url\", password: \"file:pw\", ca_file: \"file:ca\")", "");

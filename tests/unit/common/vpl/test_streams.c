@@ -1,4 +1,4 @@
-/* Streams: sources, operators, parameters and their diagnostics. */
+/* Tests the diagnostics for stream sources, operators and their parameters. */
 #include "tests/unit/common/vpl/compiled.h"
 
 #define FROM MQ "stream S = A.from(Mq, topic: \"t\")"
@@ -12,16 +12,16 @@ TEST(sources_are_streams_or_event_types)
     CHECK_CODES("event Reading: x: int\nstream A = Readin", "W030 2:12|W031 2:12");
     CHECK_CODES("event A: x: int\nevent B extends AB: y: int", "W030 2:17");
     CHECK_STR(messages_of("event Reading: x: int\nstream A = Readng.where(true)"),
-              "f:2:12: warning W030: event type `Readng` is not declared, `Reading` is (did you mean `Reading`?)\n"
-              "f:2:12: warning W031: no source delivers `Readng` (`Readng.from(...)`)\n");
+              "f:2:12: warning W030: event type `Readng` is not declared, but the similar name `Reading` is (did you mean `Reading`?)\n"
+              "f:2:12: warning W031: event type `Readng` has no source (add a stream with `Readng.from(...)`)\n");
 }
 
-TEST(streams_do_not_feed_each_other)
+TEST(stream_cycles_are_rejected)
 {
     CHECK_CODES("stream A = B\nstream B = A", "E026 1:8");
     CHECK_STR(messages_of("stream A = B.where(x)\nstream B = merge(C, D)\nstream C = A"),
-              "f:1:8: error E026: streams feed each other: A, C, B, A (break the cycle)\nf:2:21: warning W031: no source delivers `D` "
-              "(`D.from(...)`)\n");
+              "f:1:8: error E026: streams form a cycle: A, C, B, A (a stream cannot read its own output, so change the source of one of these streams)\n"
+              "f:2:21: warning W031: event type `D` has no source (add a stream with `D.from(...)`)\n");
 }
 
 TEST(connectors_are_found_or_suggested)
@@ -53,7 +53,7 @@ TEST(connector_parameters_are_checked)
     CHECK_CODES("connector K = kafka(brokers: [\"a\", 5, -1.5, null], x: a.b,)", "");
 }
 
-TEST(kinds_of_connectors_depend_on_the_mode)
+TEST(supported_connector_types_depend_on_the_mode)
 {
     struct text kafka = TEXT("connector K = kafka()\nstream S = A.from(K, topic: \"t\").to(K)");
     CHECK_STR(codes_of_text(kafka, VPL_CHECK), "W032 2:19|W032 2:37");
@@ -69,7 +69,7 @@ TEST(kinds_of_connectors_depend_on_the_mode)
     CHECK_STR(codes_of_text(console, VPL_DEPLOY), "W031 2:12|E035 2:17");
 }
 
-TEST(topics_are_needed_and_checked)
+TEST(topics_are_required_and_validated)
 {
     CHECK_CODES(MQ "stream S = A.from(Mq)", "E033 2:14");
     CHECK_CODES(MQ "stream S = A.from(Mq, topic: \"a/#/b\")", "E033 2:30");
@@ -117,10 +117,10 @@ TEST(parameters_of_to_are_checked)
     CHECK_CODES(FROM ".to(Mq, topic: \"o\", quality: 1)", "E037 2:54");
 }
 
-TEST(operators_are_known_and_take_what_they_take)
+TEST(operator_names_and_arguments_are_checked)
 {
     CHECK_CODES("stream A = B.wher(x > 1)", "W031 1:12|E021 1:14");
-    CHECK_STR(messages_of(FROM ".wher(x > 1)"), "f:2:35: error E021: no operator `wher` (did you mean `where`?)\n");
+    CHECK_STR(messages_of(FROM ".wher(x > 1)"), "f:2:35: error E021: unknown operator `wher` (did you mean `where`?)\n");
     CHECK_CODES(FROM ".where()", "E022 2:35");
     CHECK_CODES(FROM ".where(a, b)", "E022 2:35");
     CHECK_CODES(FROM ".where(x: a)", "E022 2:35");
@@ -164,11 +164,11 @@ TEST(fields_of_known_events_are_checked)
     CHECK_CODES(EVENT "let id = 1\nstream S = A.where(id > 1)", "W031 3:12|W012 3:20");
     CHECK_CODES(EVENT "stream S = merge(A, Other).where(x > 1)", "W031 2:18|W031 2:21");
     CHECK_STR(messages_of(EVENT "stream S = A as a.where(a_id > 1)"),
-              "f:2:12: warning W031: no source delivers `A` (`A.from(...)`)\n"
-              "f:2:25: warning W013: event A has no field `a_id` (did you mean `a.id`?)\n");
+              "f:2:12: warning W031: event type `A` has no source (add a stream with `A.from(...)`)\n"
+              "f:2:25: warning W013: event `A` has no field `a_id` (did you mean `a.id`?)\n");
     CHECK_STR(messages_of(EVENT "let id = 1\nstream S = A.where(id > 1)"),
-              "f:3:12: warning W031: no source delivers `A` (`A.from(...)`)\n"
-              "f:3:20: warning W012: global `id` hides a field (`A.id`)\n");
+              "f:3:12: warning W031: event type `A` has no source (add a stream with `A.from(...)`)\n"
+              "f:3:20: warning W012: global `id` shadows a field with the same name (write `A.id` to read the field)\n");
 }
 
 TEST(merges_take_streams_types_and_conditions)

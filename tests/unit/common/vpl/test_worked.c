@@ -1,4 +1,4 @@
-/* Worked programs of docs/vpl.md, section 13: accepted, with the warnings they announce. */
+/* Tests that the example programs from the VPL reference compile with the expected warnings. */
 #include "tests/unit/common/vpl/compiled.h"
 
 TEST(p1_pass_through_types_rejects)
@@ -10,7 +10,7 @@ TEST(p1_pass_through_types_rejects)
                 "stream Gap = Reading.where(value is null).emit(id: id).to(Mq, topic: \"gap\")\n", "");
 }
 
-TEST(p2_numbers_and_kinds)
+TEST(p2_numbers_and_types)
 {
     CHECK_CODES("stream Ge = N.where(v >= 10).emit(k: \"ge\", v: v)\n"
                 "stream Eq = N.where(v == 10).emit(k: \"eq\", v: v)\n"

@@ -1,4 +1,4 @@
-/* The full set of a worker is split into messages that fit, and put together again. */
+/* Tests that a worker's desired assignments are split into messages within the size limit. */
 #include <stdlib.h>
 
 #include "common/base/limits.h"
@@ -66,14 +66,14 @@ TEST(a_large_set_is_split_and_nothing_is_lost)
         assignments[i] = (struct run_assignment){ .pipeline_id = "id", .group = "g", .name = "p", .epoch = 1, .replicas = 1, .source = source };
     struct seen seen = send_set(assignments, COUNT);
     free(source);
-    CHECK_INT(seen.messages, 7);       /* 15 of 64 KiB fit in one */
+    CHECK_INT(seen.messages, 7); /* Each message has room for 15 assignments of 64 KiB. */
     CHECK_INT(seen.assignments, COUNT);
     CHECK(seen.longest <= LIMIT_WS_MESSAGE_BYTES_MAX);
     CHECK(seen.is_last_seen && !seen.is_wrong && seen.left_out == 0);
 }
 
-/* With the longest names, behind a set that just fits into one message. */
-TEST(what_nobody_runs_any_more_comes_with_the_last_part)
+/* The assignments alone almost fill one message, and the undeployed pipelines have names of the maximum length. */
+TEST(undeployed_pipelines_are_listed_in_the_last_message)
 {
     enum { COUNT = 15 };
     static const char *undeployed[WIRE_UNDEPLOYED_MAX];
@@ -97,7 +97,7 @@ TEST(what_nobody_runs_any_more_comes_with_the_last_part)
     CHECK(seen.longest <= LIMIT_WS_MESSAGE_BYTES_MAX && seen.is_last_seen && !seen.is_wrong);
 }
 
-/* Connectors of 128 KiB each. */
+/* Returns an assignment with `count` connectors of 128 KiB each. */
 static struct run_assignment with_connectors(struct arena *arena, uint32_t count)
 {
     struct named_text *params = arena_zalloc(arena, LIMIT_CONNECTOR_PARAMS_MAX * sizeof *params);
@@ -114,7 +114,7 @@ static struct run_assignment with_connectors(struct arena *arena, uint32_t count
                                      .connectors = connectors, .connectors_count = count };
 }
 
-TEST(what_is_too_large_is_left_out)
+TEST(oversized_assignment_is_omitted)
 {
     struct arena arena = { 0 };
     struct run_assignment assignments[] = { with_connectors(&arena, 5), with_connectors(&arena, 7), with_connectors(&arena, 9),

@@ -1,4 +1,4 @@
-/* Events as lines of text: every form, and that a bad line costs itself only. */
+/* Tests the parser for .evt files, including recovery after an invalid line. */
 #include "common/wire/evt.h"
 #include "tests/unit/test.h"
 
@@ -28,14 +28,14 @@ static void check(const char *file, int line, const char *source, const char *ex
 }
 #define CHECK_EVENTS(source, expected) check(__FILE__, __LINE__, source, expected)
 
-TEST(an_event_a_line_with_comments_and_blank_lines)
+TEST(comments_and_blank_lines_are_skipped)
 {
     CHECK_EVENTS("A { x: 1 }\n\n# no\n// no\nB{}\r\n  Long.Name_2 { }  ", "1 A { \"x\": 1 }\n5 B {}\n6 Long.Name_2 { }\n");
     CHECK_EVENTS("", "");
     CHECK_EVENTS("\n\n", "");
 }
 
-TEST(values_of_every_kind)
+TEST(every_value_type_is_parsed)
 {
     CHECK_EVENTS("A { s: \"a: {b}, \\\"c\\\"\", f: -1.5e3, t: true, n: null, l: [1, \"x\", {k: 2}], \"q r\": 0 };",
                  "1 A { \"s\": \"a: {b}, \\\"c\\\"\", \"f\": -1.5e3, \"t\": true, \"n\": null, \"l\": [1, \"x\", {\"k\": 2}], \"q r\": 0 }\n");
@@ -48,22 +48,22 @@ TEST(positional_values_get_numbered_fields)
     CHECK_EVENTS("A()", "1 A {}\n");
 }
 
-TEST(json_objects_are_passed_as_they_are)
+TEST(json_objects_are_passed_through_unchanged)
 {
     CHECK_EVENTS("{\"event_type\":\"A\",\"x\":1}", "1  {\"event_type\":\"A\",\"x\":1}\n");
 }
 
-TEST(times_and_topics_stand_in_front)
+TEST(time_and_topic_prefixes_are_parsed)
 {
     CHECK_EVENTS("@5s A {}\n@1.5m >in/1 B {}\n>t {\"x\":1}\nBATCH 100\nC {}\n@250 D {}\nBATCH 2s\nE {}",
                  "1 A @5000 {}\n2 B @90000 >in/1 {}\n3  >t {\"x\":1}\n5 C @100 {}\n6 D @250 {}\n8 E @2000 {}\n");
 }
 
-TEST(a_bad_line_says_why_and_the_next_one_is_read)
+TEST(invalid_line_is_reported_and_parsing_continues)
 {
     CHECK_EVENTS("A { x 1 }\nB\nC { x: 1\n1 {}\n@ A {}\n> A {}\nBATCH x\n{\"x\":1\nA(1,,2)\nD { x: 1, x: 2 }\nE { x: \"\nBATCHED { }",
-                 "1: expected a key in double quotes\n2: expected '{' or '(' behind the event type\n3: expected '}' at the end\n"
-                 "4: expected an event: Type { name: value }\n5: expected a duration such as @5s\n6: expected a topic behind '>'\n"
-                 "7: expected BATCH and milliseconds\n8: expected '}' at the end\n9: expected a value\n10: duplicate key\n"
+                 "1: expected a key in double quotes\n2: expected '{' or '(' after the event type\n3: expected '}' at the end\n"
+                 "4: expected an event: Type { name: value }\n5: expected a duration such as @5s\n6: expected a topic after '>'\n"
+                 "7: expected a time in milliseconds after BATCH\n8: expected '}' at the end\n9: expected a value\n10: duplicate key\n"
                  "11: expected '}' at the end\n12 BATCHED { }\n");
 }

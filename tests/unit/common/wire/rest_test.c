@@ -1,4 +1,4 @@
-/* The same contents over REST: register, its answer, heartbeat and its answer with the full set. */
+/* Tests the REST form of the control protocol: registration and heartbeat requests and their responses. */
 #include "common/wire/heartbeat.h"
 #include "common/wire/register.h"
 #include "tests/unit/test.h"
@@ -6,19 +6,19 @@
 static struct json *parsed(const char *source)
 {
     struct json *root = NULL;
-    if (json_parse(&root, text_of(source), NULL) != 0) test_fail(__FILE__, __LINE__, "no JSON: %s", source);
+    if (json_parse(&root, text_of(source), NULL) != 0) test_fail(__FILE__, __LINE__, "invalid JSON: %s", source);
     return root;
 }
 
-TEST(register_requires_what_identify_may_leave_out)
+TEST(register_requires_fields_that_are_optional_in_identify)
 {
     static const struct { const char *body, *why; } cases[] = {
         { "{\"worker_id\":\"w\",\"api_key\":\"\",\"capacity\":{\"cpu_cores\":1,\"pipelines_running\":0,\"max_pipelines\":1}}", "address is missing" },
         { "{\"worker_id\":\"w\",\"api_key\":\"\",\"address\":\"http://a\"}", "capacity is missing" },
         { "{\"worker_id\":\"w\",\"api_key\":\"\",\"address\":\"http://a\",\"capacity\":{\"cpu_cores\":1}}", "capacity.pipelines_running is missing" },
-        { "{\"worker_id\":7,\"api_key\":\"\"}", "worker_id must be text" },
-        { "{\"worker_id\":\"w\",\"api_key\":\"\",\"labels\":{\"zone\":1}}", "labels.zone must be text" },
-        { "[]", "a JSON object is expected" },
+        { "{\"worker_id\":7,\"api_key\":\"\"}", "worker_id must be a string" },
+        { "{\"worker_id\":\"w\",\"api_key\":\"\",\"labels\":{\"zone\":1}}", "labels.zone must be a string" },
+        { "[]", "expected a JSON object" },
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct arena arena = { 0 };
@@ -33,7 +33,7 @@ TEST(register_requires_what_identify_may_leave_out)
     }
 }
 
-/* Reads `source` into `value` and writes it again: the same text must come out. */
+/* Parses `source` into `value` and checks that serializing the value reproduces `source`. */
 #define CHECK_WRITTEN_AS_READ(value, read, write, source) \
     do { \
         struct arena arena = { 0 }; \
@@ -48,7 +48,7 @@ TEST(register_requires_what_identify_may_leave_out)
         arena_free(&arena); \
     } while (0)
 
-TEST(register_is_written_as_it_was_read)
+TEST(register_request_round_trips)
 {
     static const char source[] = "{\"worker_id\":\"w\",\"api_key\":\"k\",\"address\":\"http://a:1\","
                                  "\"capacity\":{\"cpu_cores\":1,\"pipelines_running\":0,\"max_pipelines\":1}}";
@@ -56,7 +56,7 @@ TEST(register_is_written_as_it_was_read)
     CHECK_WRITTEN_AS_READ(&identity, wire_register_read, wire_register_write, source);
 }
 
-TEST(the_answer_of_register_names_seconds_of_at_least_one)
+TEST(register_response_has_an_interval_of_at_least_one_second)
 {
     static const char *const urls[] = { "http://c1:9100" };
     struct text_builder written = { 0 };
@@ -69,7 +69,7 @@ TEST(the_answer_of_register_names_seconds_of_at_least_one)
     text_builder_free(&written);
 }
 
-TEST(the_answer_of_a_heartbeat_may_hold_the_full_set)
+TEST(heartbeat_response_can_include_the_desired_assignments)
 {
     static const char source[] = "{\"acknowledged\":true,\"desired_index\":812,\"desired\":{\"index\":812,\"assignments\":[{\"pipeline_id\":\"i\","
                                  "\"group\":\"g\",\"name\":\"p\",\"replica\":0,\"epoch\":1,\"source\":\"s\",\"connectors\":[]}]}}";
@@ -77,7 +77,7 @@ TEST(the_answer_of_a_heartbeat_may_hold_the_full_set)
     CHECK_WRITTEN_AS_READ(&answer, wire_heartbeat_answer_read, wire_heartbeat_answer_write, source);
 }
 
-TEST(a_rest_heartbeat_stands_for_reports)
+TEST(rest_heartbeat_includes_pipeline_status)
 {
     static const char source[] = "{\"events_processed\":1,\"pipelines_running\":0,\"pipeline_metrics\":[],\"incarnation\":9,"
                                  "\"running\":[{\"pipeline_id\":\"p\",\"epoch\":2,\"state\":\"failed\",\"error\":\"broken\"}]}";
@@ -86,7 +86,7 @@ TEST(a_rest_heartbeat_stands_for_reports)
     CHECK(heartbeat.has_running && heartbeat.running_count == 1);
 }
 
-TEST(memory_is_short_from_80_percent_of_a_limit_on)
+TEST(memory_is_low_at_80_percent_of_the_limit)
 {
     static const struct { uint64_t used, limit; bool is_short; } cases[] = {
         { 79999, 100000, false }, { 80000, 100000, true }, { 80001, 100000, true }, { 0, 0, false }, { 5, 0, false },

@@ -1,4 +1,4 @@
-/* Every message of the control protocol: read, written again to the same text, and what is refused with which words. */
+/* Tests that control protocol messages round-trip and that invalid messages produce the expected errors. */
 #include "common/base/limits.h"
 #include "common/wire/ws_frame.h"
 #include "tests/unit/test.h"
@@ -30,7 +30,7 @@ static void check_refused(const char *file, int line, const char *source, const 
 }
 #define CHECK_REFUSED(source, expected) check_refused(__FILE__, __LINE__, source, expected)
 
-TEST(every_message_is_written_as_it_was_read)
+TEST(every_message_type_round_trips)
 {
     CHECK_SAME("{\"type\":\"Identify\",\"worker_id\":\"w-7\",\"api_key\":\"k\",\"incarnation\":1767225600123,\"address\":\"http://10.0.0.7:9000\","
                "\"labels\":{\"zone\":\"a\"},\"version\":\"1.0.0\",\"capacity\":{\"cpu_cores\":8,\"pipelines_running\":1,\"max_pipelines\":100},"
@@ -57,7 +57,7 @@ TEST(every_message_is_written_as_it_was_read)
     CHECK_SAME("{\"type\":\"Report\",\"pipeline_id\":\"9d02\",\"epoch\":2,\"state\":\"failed\",\"error\":\"line 1\"}");
 }
 
-TEST(assignments_are_written_as_they_were_read)
+TEST(assignments_round_trip)
 {
     CHECK_SAME("{\"type\":\"Desired\",\"index\":812,\"assignments\":[{\"pipeline_id\":\"77ab\",\"group\":\"grp\",\"name\":\"px\",\"replica\":0,"
                "\"epoch\":4,\"source\":\"stream A = B\",\"connectors\":[{\"name\":\"mq\",\"connector_type\":\"mqtt\","
@@ -85,16 +85,17 @@ TEST(unknown_types_and_fields_are_ignored_and_null_is_missing)
     arena_free(&arena);
 }
 
-TEST(what_is_unreadable_is_said_with_its_place)
+TEST(errors_name_the_invalid_field_or_position)
 {
-    CHECK_REFUSED("{", "unexpected end at line 1, column 2");
-    CHECK_REFUSED("[]", "a JSON object is expected");
+    CHECK_REFUSED("{", "unexpected end of input at line 1, column 2");
+    CHECK_REFUSED("[]", "expected a JSON object");
     CHECK_REFUSED("{}", "type is missing");
-    CHECK_REFUSED("{\"type\":1}", "type must be text");
+    CHECK_REFUSED("{\"type\":1}", "type must be a string");
     CHECK_REFUSED("{\"type\":\"Ping\",\"type\":\"Pong\"}", "duplicate key at line 1, column 16");
     CHECK_REFUSED("{\"type\":\"Identify\",\"api_key\":\"\"}", "worker_id is missing");
     CHECK_REFUSED("{\"type\":\"Identify\",\"worker_id\":\"a b\",\"api_key\":\"\"}",
-                  "worker_id must be a name: a letter or digit, then letters, digits, '_', '.' or '-', at most 128");
+                  "worker_id must start with a letter or digit, contain only letters, digits, '_', '.' or '-', "
+                  "and have at most 128 characters");
     CHECK_REFUSED("{\"type\":\"Identify\",\"worker_id\":\"w\"}", "api_key is missing");
     CHECK_REFUSED("{\"type\":\"Identify\",\"worker_id\":\"w\",\"api_key\":\"\",\"address\":\"10.0.0.7\"}",
                   "address must be a URL such as http://10.0.0.7:9000, without a path");
@@ -118,7 +119,7 @@ TEST(what_is_unreadable_is_said_with_its_place)
                   "\"replicas\":2,\"replica\":2}}", "assignment.replica must be an integer from 0 to 1");
 }
 
-TEST(connector_parameters_that_are_no_text_are_taken_as_their_text)
+TEST(connector_parameters_are_converted_to_strings)
 {
     struct arena arena = { 0 };
     struct ws_frame frame;
@@ -146,7 +147,7 @@ TEST(coordinator_urls_become_websocket_urls)
     text_builder_free(&url);
 }
 
-TEST(a_heartbeat_is_cut_into_messages_that_hold_up_nothing)
+TEST(large_heartbeat_is_split_into_small_messages)
 {
     char error[600];
     memset(error, 'e', sizeof error - 1);

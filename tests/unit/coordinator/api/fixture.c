@@ -1,3 +1,4 @@
+/* Builds the replicated state for the API tests. */
 #include "tests/unit/coordinator/api/fixture.h"
 
 void fixture_init(struct fixture *f)

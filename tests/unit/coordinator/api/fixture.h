@@ -1,4 +1,5 @@
-/* A small replicated state, made by the same commands as in life, with fixed ids and times: answers can be compared as text. */
+/* A small replicated state for the API tests, built with real commands. Ids and times are fixed, so responses can be
+ * compared as strings. */
 #pragma once
 
 #include "coordinator/control/apply.h"
@@ -17,8 +18,9 @@ void fixture_init(struct fixture *f);
 void fixture_free(struct fixture *f);
 void fixture_join(struct fixture *f, const char *worker, const char *address);
 void fixture_connector(struct fixture *f, const char *json);
-/* Deploys the spec on whoever has room. Every program is said to use `connector` (NULL: none). */
+/* Deploys a pipeline group on the workers that have capacity. Every pipeline is recorded as using `connector`, which
+ * may be NULL. */
 void fixture_group(struct fixture *f, const char *json, const char *connector);
 void fixture_report(struct fixture *f, const char *pipeline_id, const char *worker, uint64_t epoch, enum run_state state, const char *error);
-/* The running instance of this name of the only group. */
+/* Returns the instance `name` of the given pipeline group. */
 const struct instance *fixture_instance(const struct fixture *f, const char *group, const char *name);

@@ -1,3 +1,4 @@
+/* Tests the routing of injected events and the compilation of pipeline groups. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
@@ -9,7 +10,7 @@
 #define SPEC "{\"name\":\"grp\",\"pipelines\":[{\"name\":\"a\",\"source\":\"stream A = B\"},{\"name\":\"b\",\"source\":\"stream A = B\",\"replicas\":3," \
              "\"partition_key\":\"k\"}],\"routes\":[{\"from_pipeline\":\"_external\",\"to_pipeline\":\"b\",\"event_types\":[\"Temp*\",\"X\"]}]}"
 
-TEST(the_first_route_that_takes_a_type_wins_and_the_first_pipeline_takes_the_rest)
+TEST(first_matching_route_wins_and_unmatched_types_go_to_the_first_pipeline)
 {
     struct fixture f;
     fixture_init(&f);
@@ -27,7 +28,7 @@ TEST(the_first_route_that_takes_a_type_wins_and_the_first_pipeline_takes_the_res
     fixture_free(&f);
 }
 
-TEST(one_key_value_always_meets_the_same_replica)
+TEST(same_key_value_always_goes_to_the_same_replica)
 {
     struct fixture f;
     struct json *fields = NULL, *without = NULL;
@@ -46,7 +47,7 @@ TEST(one_key_value_always_meets_the_same_replica)
     fixture_free(&f);
 }
 
-TEST(a_program_with_foreign_connectors_names_them)
+TEST(compiling_a_group_lists_the_cluster_connectors_it_uses)
 {
     struct fixture f;
     struct compiled compiled;

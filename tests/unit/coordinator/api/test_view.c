@@ -1,3 +1,4 @@
+/* Tests the JSON representations that the REST API returns. */
 #include "coordinator/api/view.h"
 #include "tests/unit/coordinator/api/fixture.h"
 #include "tests/unit/test.h"
@@ -15,7 +16,7 @@ static void fill(struct fixture *f)
     fixture_report(f, fixture_instance(f, "grp", "py#0")->pipeline_id, "w-7", 1, RUN_FAILED, "no \"broker\"");
 }
 
-TEST(a_worker_as_the_api_shows_it_has_no_key)
+TEST(worker_view_omits_the_api_key)
 {
     struct fixture f;
     struct telemetry telemetry = { 0 };
@@ -36,7 +37,7 @@ TEST(a_worker_as_the_api_shows_it_has_no_key)
     fixture_free(&f);
 }
 
-TEST(secrets_of_connectors_are_masked)
+TEST(connector_secrets_are_masked)
 {
     struct fixture f;
     struct text_builder out = { 0 };
@@ -50,7 +51,7 @@ TEST(secrets_of_connectors_are_masked)
 }
 
 #define STATELESS ",\"has_state\":false,\"states_lost\":0,\"standby\":null"
-TEST(a_group_tells_what_runs_and_what_failed)
+TEST(group_view_shows_running_and_failed_pipelines)
 {
     struct fixture f;
     struct text_builder out = { 0 }, expected = { 0 };
@@ -78,7 +79,7 @@ TEST(a_group_tells_what_runs_and_what_failed)
     fixture_free(&f);
 }
 
-TEST(topology_has_one_line_for_a_route_however_many_replicas_its_ends_have)
+TEST(topology_lists_a_route_once_regardless_of_replica_count)
 {
     struct fixture f;
     struct text_builder out = { 0 };
@@ -99,7 +100,7 @@ TEST(topology_has_one_line_for_a_route_however_many_replicas_its_ends_have)
     fixture_free(&f);
 }
 
-TEST(an_event_of_the_history)
+TEST(history_event_view_has_the_expected_fields)
 {
     struct fixture f;
     struct text_builder out = { 0 };

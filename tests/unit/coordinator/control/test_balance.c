@@ -1,10 +1,10 @@
-/* The load evens out by itself where an unevenness lasts, and what comes and goes moves nothing. */
+/* Tests automatic rebalancing. A lasting imbalance moves pipelines, and a temporary imbalance does not. */
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
 #define AFTER_MS 300000u
 
-/* Plans each second for so long; returns the number of moves that were made. */
+/* Runs the planner once per second for `ms` milliseconds. Returns the number of migrations started. */
 static uint32_t go_on(struct world *w, uint64_t ms)
 {
     size_t before = w->control->migrations.count;
@@ -21,7 +21,7 @@ static uint32_t load(const struct world *w, const char *id)
     return control_worker(w->control, id)->assigned_count;
 }
 
-/* w1 and w2 have 6 pipelines each, w3 was lost and is back without any. */
+/* Sets up w1 and w2 with 6 pipelines each, and w3, which has just rejoined and has no pipelines. */
 static void w3_is_back(struct world *w)
 {
     world_init(w);
@@ -34,18 +34,18 @@ static void w3_is_back(struct world *w)
     INVARIANT(load(w, "w1") == 6 && load(w, "w2") == 6 && world_join(w, "w3", 2) == 0);
 }
 
-TEST(a_worker_that_comes_back_gets_its_share_when_it_has_stayed)
+TEST(rejoined_worker_gets_pipelines_after_the_balance_delay)
 {
     struct world w;
     w3_is_back(&w);
     CHECK_INT(go_on(&w, AFTER_MS - 1000), 0);
-    CHECK_INT(go_on(&w, 20000), 3);                          /* 5 and 4 would be no quarter more */
+    CHECK_INT(go_on(&w, 20000), 3); /* The remaining imbalance is too small for a fourth move. */
     CHECK(load(&w, "w1") + load(&w, "w2") == 9 && load(&w, "w3") == 3);
     CHECK_INT(go_on(&w, 3 * AFTER_MS), 0);
     world_free(&w);
 }
 
-TEST(a_worker_that_does_not_stay_gets_nothing)
+TEST(unstable_worker_gets_no_pipelines_from_rebalancing)
 {
     struct world w;
     w3_is_back(&w);
@@ -58,7 +58,7 @@ TEST(a_worker_that_does_not_stay_gets_nothing)
     world_free(&w);
 }
 
-TEST(nothing_moves_by_itself_when_that_is_switched_off)
+TEST(automatic_rebalancing_can_be_disabled)
 {
     struct world w;
     w3_is_back(&w);
@@ -68,7 +68,7 @@ TEST(nothing_moves_by_itself_when_that_is_switched_off)
     world_free(&w);
 }
 
-TEST(a_small_difference_moves_nothing)
+TEST(small_imbalance_moves_no_pipelines)
 {
     struct world w;
     world_init(&w);
@@ -83,7 +83,7 @@ TEST(a_small_difference_moves_nothing)
     world_free(&w);
 }
 
-TEST(many_pipelines_move_a_few_at_a_time)
+TEST(rebalancing_moves_pipelines_in_batches)
 {
     struct world w;
     world_init(&w);
@@ -94,12 +94,12 @@ TEST(many_pipelines_move_a_few_at_a_time)
     CHECK_INT(world_run(&w), 1);
     CHECK_INT(w.control->migrations_open, 10);
     world_settle(&w);
-    CHECK_INT(go_on(&w, 60000), 30);                         /* 50 and 40: less than a quarter between them */
+    CHECK_INT(go_on(&w, 60000), 30); /* Rebalancing stops at 50 and 40 pipelines, which differ by at most 25%. */
     CHECK_INT(load(&w, "w2"), 40);
     world_free(&w);
 }
 
-TEST(replicas_are_not_put_together_for_the_balance)
+TEST(rebalancing_keeps_replicas_on_separate_workers)
 {
     struct world w;
     world_init(&w);
@@ -109,7 +109,8 @@ TEST(replicas_are_not_put_together_for_the_balance)
                             "{'name':'c','source':'s','worker_affinity':'w1'}]}", NULL), 0);
     world_settle(&w);
     CHECK(load(&w, "w1") == 4 && load(&w, "w2") == 1);
-    CHECK_INT(go_on(&w, 2 * AFTER_MS), 0);                   /* a, b and c are where they want to be, and p#1 is on w2 */
+    /* Pipelines a, b and c have an affinity for w1. p#0 cannot move because w2 already runs p#1. */
+    CHECK_INT(go_on(&w, 2 * AFTER_MS), 0);
     struct plan_input in = { .control = w.control, .policy = &w.policy, .wall_ms = w.wall_ms, .node = 1, .ids = &w.ids };
     CHECK(plan_rebalance(&in) == NULL);
     world_free(&w);

@@ -1,9 +1,10 @@
-/* Cluster id, members, leader, scaling policy, history, unreadable commands. */
+/* Tests cluster-wide state (id, members, format version, leader, scaling policy, history) and the handling of malformed
+ * commands. */
 #include "coordinator/control/scaling.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
-TEST(a_cluster_gets_its_id_once)
+TEST(cluster_id_is_set_only_once)
 {
     struct world w;
     world_init(&w);
@@ -48,15 +49,16 @@ TEST(members_are_sorted_updated_removed_and_limited)
     CHECK_INT(world_apply(&w, cmd), ERR_NOT_FOUND);
     CHECK_INT(w.control->members_count, 2);
     CHECK_INT(w.control->members[1].node_id, 3);
-    CHECK_INT(put_member(&w, 2, false), ERR_REFUSED);        /* its process still runs */
+    /* A removed member that is still running cannot add itself again. */
+    CHECK_INT(put_member(&w, 2, false), ERR_REFUSED);
     CHECK_INT(put_member(&w, 2, true), 0);
     CHECK_INT(put_member(&w, LIMIT_RAFT_NODES_MAX, false), 0);
     CHECK_INT(put_member(&w, LIMIT_RAFT_NODES_MAX + 1, true), ERR_INVALID);
-    CHECK_INT(put_member(&w, 0, true), 0);                   /* the first free number */
+    CHECK_INT(put_member(&w, 0, true), 0); /* Id 0 selects the lowest free id. */
     CHECK(control_member_at(w.control, "http://c0:9100")->node_id == 4);
-    CHECK_INT(put_member(&w, 0, true), 0);                   /* asked again: the same one */
+    CHECK_INT(put_member(&w, 0, true), 0); /* Repeating the request does not add a second member. */
     CHECK_INT(w.control->members_count, 5);
-    CHECK_INT(put_member(&w, 4, true), ERR_EXISTS);          /* that is c0's */
+    CHECK_INT(put_member(&w, 4, true), ERR_EXISTS); /* Id 4 already belongs to c0. */
     world_free(&w);
 }
 
@@ -67,7 +69,7 @@ static int raise_format(struct world *w, uint32_t format)
     return world_apply(w, cmd);
 }
 
-TEST(what_is_newer_than_this_version_is_not_skipped)
+TEST(newer_formats_and_unknown_commands_are_unsupported)
 {
     struct world w;
     struct bytes_buffer snapshot = { 0 };
@@ -134,7 +136,7 @@ static int check_state(struct control *c, uint64_t index, uint64_t checked, uint
     return rc;
 }
 
-TEST(the_hash_of_the_leader_counts_for_the_last_mark_only)
+TEST(leader_hash_applies_only_to_the_latest_state_check)
 {
     struct control *c = control_new();
     CHECK(check_state(c, 10, 0, 0) == 0 && check_state(c, 11, 10, 77) == 0);
@@ -179,7 +181,8 @@ TEST(scaling_advice_follows_the_thresholds)
     world_init(&w);
     scaling_advise(w.control, &advice);
     CHECK_STR(advice.reason, "No scaling policy configured");
-    CHECK_INT(set_policy(&w, 3, 2, 1, 5), 0);        /* the API judges it */
+    /* Only the API validates the policy, so invalid values are accepted here. */
+    CHECK_INT(set_policy(&w, 3, 2, 1, 5), 0);
     CHECK_INT(set_policy(&w, 1, 3, 5, 1), 0);
     CHECK_STR(world_events(&w), "scaling_policy_changed");
     scaling_advise(w.control, &advice);
@@ -220,7 +223,7 @@ static int apply_text(struct world *w, const char *text)
     return control_apply_bytes(w->control, ++w->index, bytes_of(text, strlen(text)));
 }
 
-TEST(commands_that_cannot_be_read_are_refused_and_counted)
+TEST(malformed_commands_are_rejected_but_advance_the_applied_index)
 {
     struct world w;
     world_init(&w);

@@ -1,4 +1,4 @@
-/* Connectors as users write them. */
+/* Tests the parsing and validation of connector specifications. */
 #include "coordinator/control/connector_spec.h"
 
 #include <stdlib.h>
@@ -32,7 +32,7 @@ static void check_text(const struct connector_spec *spec, bool with_secrets, con
     text_builder_free(&out);
 }
 
-TEST(numbers_and_booleans_are_taken_as_text_and_secrets_are_masked)
+TEST(numbers_and_booleans_become_strings_and_secrets_are_masked)
 {
     struct connector_spec spec;
     struct text_builder why = { 0 };
@@ -50,10 +50,10 @@ TEST(numbers_and_booleans_are_taken_as_text_and_secrets_are_masked)
     text_builder_free(&why);
 }
 
-TEST(a_masked_value_stands_for_the_stored_one_at_the_same_address_alone)
+TEST(masked_secret_is_kept_only_if_the_destination_is_unchanged)
 {
     static const struct {
-        const char *json, *why;                           /* NULL: it is taken */
+        const char *json, *why; /* `why` is the changed parameter, or NULL if the connector is accepted. */
     } cases[] = {
         {"{'connector_type':'mqtt','params':{'host':'b1','tls':true,'password':'***','qos':0,'username':'v'}}", NULL},
         {"{'connector_type':'mqtt','params':{'host':'b2','tls':true,'password':'***'}}", "host"},
@@ -74,7 +74,7 @@ TEST(a_masked_value_stands_for_the_stored_one_at_the_same_address_alone)
             continue;
         }
         text_builder_clear(&expected);
-        text_append_format(&expected, "password is \"***\": write it again, since %s changes and a stored secret is sent only where it was sent before",
+        text_append_format(&expected, "password is \"***\", but %s has changed; enter the secret again, because stored secrets are not sent to a new destination",
                            cases[i].why);
         CHECK_STR(text_builder_cstr(&why), text_builder_cstr(&expected));
     }
@@ -83,7 +83,7 @@ TEST(a_masked_value_stands_for_the_stored_one_at_the_same_address_alone)
     text_builder_free(&expected);
 }
 
-TEST(bad_connectors_are_refused_with_a_reason)
+TEST(invalid_connectors_are_rejected_with_a_reason)
 {
     static const struct {
         const char *json;
@@ -95,46 +95,46 @@ TEST(bad_connectors_are_refused_with_a_reason)
         {"{'name':'1a','connector_type':'console'}", ERR_INVALID, "name must match [A-Za-z_][A-Za-z0-9_]{0,63}"},
         {"{'name':'a-b','connector_type':'console'}", ERR_INVALID, "name must match [A-Za-z_][A-Za-z0-9_]{0,63}"},
         {"{'name':'a'}", ERR_TYPE, "connector_type is missing"},
-        {"{'name':'a','connector_type':'kafka'}", ERR_INVALID, "connector_type \"kafka\" is unknown; known are mqtt, http, file, console"},
+        {"{'name':'a','connector_type':'kafka'}", ERR_INVALID, "connector_type \"kafka\" is unknown; valid types are mqtt, http, file, console"},
         {"{'name':'a','connector_type':'mqtt'}", ERR_INVALID, "a connector of type mqtt needs params.host"},
         {"{'name':'a','connector_type':'mqtt','params':[]}", ERR_TYPE, "params must be an object"},
-        {"{'name':'a','connector_type':'mqtt','params':{'host':{}}}", ERR_TYPE, "host must be text, a number or a boolean"},
+        {"{'name':'a','connector_type':'mqtt','params':{'host':{}}}", ERR_TYPE, "host must be a string, a number or a boolean"},
         {"{'name':'a','connector_type':'mqtt','params':{'host':'b','port':70000}}", ERR_INVALID,
          "params.port must be a port from 1 to 65535"},
         {"{'name':'a','connector_type':'mqtt','params':{'host':'b','qos':3}}", ERR_INVALID, "params.qos must be 0, 1 or 2"},
         {"{'name':'a','connector_type':'mqtt','params':{'host':'b','version':4}}", ERR_INVALID, "params.version must be 5 or 3.1.1"},
         {"{'name':'a','connector_type':'mqtt','params':{'host':'b','tls':'yes'}}", ERR_INVALID, "params.tls must be true or false"},
         {"{'name':'a','connector_type':'mqtt','params':{'host':'b','password':'***'}}", ERR_INVALID,
-         "password is \"***\", but no value is stored that it could stand for"},
+         "password is \"***\", but there is no stored value to keep; enter the actual value"},
         {"{'name':'a','connector_type':'mqtt','params':{'host':'b','password':'env:HOME'}}", ERR_INVALID,
-         "params.password must be env:PERUN_SECRET_ and more: workers read no other variable"},
+         "params.password must be env:PERUN_SECRET_<NAME> (workers read only variables with this prefix)"},
         {"{'name':'a','connector_type':'mqtt','params':{'host':'file:plant-password'}}", ERR_INVALID,
-         "params.host must be written out: env: and file: are for secrets, users, URLs and certificate files"},
-        {"{'name':'a','connector_type':'http','params':{'url':'ftp://x'}}", ERR_INVALID, "params.url must be an http or https URL without a user"},
+         "params.host must be a literal value (env: and file: are allowed only for secrets, user names, URLs and certificate files)"},
+        {"{'name':'a','connector_type':'http','params':{'url':'ftp://x'}}", ERR_INVALID, "params.url must be an http or https URL without credentials"},
         {"{'name':'a','connector_type':'file','params':{'path':'/etc/x'}}", ERR_INVALID,
-         "params.path must be a path below the worker's folder, without .."},
+         "params.path must be a path relative to the worker's --workdir, without `..`"},
         {"{'name':'a','connector_type':'file','params':{'path':'a/../../x'}}", ERR_INVALID,
-         "params.path must be a path below the worker's folder, without .."},
-        {"{'name':'a','connector_type':'console','description':7}", ERR_TYPE, "description must be text"},
+         "params.path must be a path relative to the worker's --workdir, without `..`"},
+        {"{'name':'a','connector_type':'console','description':7}", ERR_TYPE, "description must be a string"},
         {"{'name':'a','connector_type':'http'}", ERR_INVALID, "a connector of type http needs params.url"},
         {"{'name':'a','connector_type':'mqtt','params':{'host':'mqtt://b'}}", ERR_INVALID, "params.host must be a host name or address"},
         {"{'name':'a','connector_type':'mqtt','params':{'host':'b:1883'}}", ERR_INVALID, "params.host must be a host name or address"},
         {"{'name':'a','connector_type':'mqtt','params':{'host':'b','dead_letter_topic':'a/#'}}", ERR_INVALID,
-         "params.dead_letter_topic must be a topic without `+` and `#`"},
+         "params.dead_letter_topic must be a topic without the wildcards `+` and `#`"},
         {"{'name':'a','connector_type':'mqtt','params':{'host':'b','url':'mqtt://b'}}", ERR_INVALID,
-         "params.host must be left out: the URL names the host"},
+         "params.host must be omitted when url is set"},
         {"{'name':'a','connector_type':'mqtt','params':{'port':1884,'url':'mqtt://b'}}", ERR_INVALID,
-         "params.port must be written in the URL: mqtt://host:port"},
+         "params.port must be specified in the URL, as in mqtt://host:port"},
         {"{'name':'a','connector_type':'mqtt','params':{'host':'b','websocket':'/mqtt'}}", ERR_INVALID,
-         "params.client must be paho for a broker behind a WebSocket"},
+         "params.client must be paho when connecting to the broker over WebSocket"},
         {"{'name':'a','connector_type':'mqtt','params':{'url':'ws://b','client':'native'}}", ERR_INVALID,
-         "params.client must be paho for a broker behind a WebSocket"},
+         "params.client must be paho when connecting to the broker over WebSocket"},
         {"{'name':'a','connector_type':'mqtt','params':{'url':'mqtts://b','tls':false}}", ERR_INVALID,
-         "params.tls must be true or left out: the URL asks for TLS"},
+         "params.tls must be true or omitted when the URL uses TLS"},
         {"{'name':'a','connector_type':'mqtt','params':{'host':'b','tls':false,'ca_file':'/x'}}", ERR_INVALID,
-         "params.tls must be true or left out: a certificate file asks for TLS"},
+         "params.tls must be true or omitted when a certificate file is set"},
         {"{'name':'a','connector_type':'http','params':{'url':'http://b','ca_file':'/x'}}", ERR_INVALID,
-         "params.url must be an https URL: a certificate file asks for TLS"},
+         "params.url must be an https URL when ca_file is set"},
     };
     struct text_builder why = { 0 };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
@@ -163,15 +163,16 @@ static int with_params(uint32_t count, uint32_t value_bytes)
     return rc;
 }
 
-TEST(the_limits_of_params_hold_exactly)
+TEST(parameter_limits_are_exact)
 {
-    CHECK_INT(with_params(32, 1), ERR_INVALID);             /* not too many: refused for its names */
+    /* The count is within the limit, but the parameter names are unknown. */
+    CHECK_INT(with_params(32, 1), ERR_INVALID);
     CHECK_INT(with_params(33, 1), ERR_TOO_BIG);
     CHECK_INT(with_params(1, 4096), ERR_INVALID);
     CHECK_INT(with_params(1, 4097), ERR_TOO_BIG);
 }
 
-TEST(references_are_not_judged_because_only_the_worker_can_resolve_them)
+TEST(env_and_file_references_are_accepted_without_being_resolved)
 {
     struct connector_spec spec;
     struct text_builder why = { 0 };

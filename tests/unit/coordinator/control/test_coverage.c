@@ -1,4 +1,5 @@
-/* Whatever happens to a pipeline while its number of replicas changes, each event has a replica that handles it at each moment. */
+/* Tests that every event is handled by some replica at all times while the replica count changes, even if updates
+ * fail. */
 #include <stdio.h>
 #include <string.h>
 
@@ -10,17 +11,18 @@
 #define SESSIONS_MAX 64u
 #define VALUES 100u
 
-struct broker_session {                  /* what the broker knows of one instance */
+struct broker_session { /* Models the broker session of one instance. */
     char pipeline_id[40];
     uint32_t replica;
-    uint32_t among;                      /* its subscription's number of replicas; 0: it has none */
-    uint32_t next;                       /* the same once the epoch that is on its way has subscribed, which may be now; 0: none is */
+    uint32_t among; /* Replica count of the current subscription, or 0 if not subscribed. */
+    /* Replica count of an assignment that is being deployed and may subscribe at any time, or 0 if there is none. */
+    uint32_t next;
     bool is_there;
 };
 struct scene {
     struct world world;
     struct rng rng;
-    bool has_key;                        /* else the broker deals the events out among those that subscribe */
+    bool has_key; /* Without a partition key, the broker distributes events among the subscribers. */
     struct broker_session sessions[SESSIONS_MAX];
     uint32_t count;
 };
@@ -36,7 +38,7 @@ static struct broker_session *session_of(struct scene *s, const struct instance 
     }
     return &s->sessions[at];
 }
-/* Workers do at once what they are told. */
+/* Updates the modeled sessions from the control state, assuming that workers act on commands immediately. */
 static void look(struct scene *s)
 {
     const struct group *group = control_group(s->world.control, "g");
@@ -53,7 +55,8 @@ static void look(struct scene *s)
         if (s->sessions[i].is_there) s->sessions[count++] = s->sessions[i];
     s->count = count;
 }
-/* `turned`: which of those on their way have subscribed. */
+/* Returns true if some replica handles the key hash. Bit i of `subscribed_mask` is set if the pending assignment of
+ * session i has already subscribed. */
 static bool is_handled(const struct scene *s, uint64_t hash, uint32_t turned)
 {
     for (uint32_t i = 0; i < s->count; i++) {
@@ -91,7 +94,7 @@ static void report(struct scene *s)
                        is_draining ? RUN_DRAINED : fails ? RUN_FAILED : RUN_RUNNING);
 }
 
-TEST(each_event_has_a_replica_at_each_moment_of_any_updates)
+TEST(every_event_is_handled_by_a_replica_during_random_updates)
 {
     for (uint64_t seed = 1; seed <= 200; seed++) {
         struct scene s = { .has_key = seed % 4 != 0 };

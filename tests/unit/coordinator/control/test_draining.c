@@ -1,4 +1,5 @@
-/* Replicas that come and go: none goes before its broker session is empty, and none lets go of a value before another has it. */
+/* Tests changes to the replica count. A replica is removed only after its broker session is drained, and it keeps its
+ * partition keys until another replica handles them. */
 #include <stdio.h>
 #include <string.h>
 
@@ -28,20 +29,20 @@ static void check_snapshot(const struct world *w)
     bytes_buffer_free(&bytes);
 }
 
-/* p#1 drains on w2. */
+/* Scales a keyed pipeline from two replicas to one, which leaves p#1 draining on w2. */
 static void start_draining(struct world *w)
 {
     start(w, KEYED(2));
     CHECK_STR(world_show(w, "p#1"), "p#1 Running w2@1");
     CHECK_INT(world_put(w, KEYED(1), NULL), 0);
-    CHECK(!instance_is_draining(world_instance(w, "p#1")));         /* it may still be needed */
+    CHECK(!instance_is_draining(world_instance(w, "p#1"))); /* A rollback could still need this replica. */
     world_settle(w);
     CHECK(instance_is_draining(world_instance(w, "p#1")));
     CHECK_STR(rollout_state_name(control_group(w->control, "g")->rollout.state), "done");
     check_snapshot(w);
 }
 
-TEST(a_replica_that_leaves_goes_when_its_worker_says_that_nothing_is_left)
+TEST(removed_replica_is_deleted_when_its_worker_reports_it_drained)
 {
     struct world w;
     start_draining(&w);
@@ -53,7 +54,7 @@ TEST(a_replica_that_leaves_goes_when_its_worker_says_that_nothing_is_left)
     world_free(&w);
 }
 
-TEST(a_worker_that_just_stops_leaves_the_session_to_another)
+TEST(draining_replica_is_reassigned_if_it_stops_early)
 {
     struct world w;
     start_draining(&w);
@@ -67,7 +68,7 @@ TEST(a_worker_that_just_stops_leaves_the_session_to_another)
     world_free(&w);
 }
 
-TEST(a_replica_that_drains_fails_over_with_its_worker)
+TEST(draining_replica_fails_over_when_its_worker_is_lost)
 {
     struct world w;
     start_draining(&w);
@@ -77,14 +78,15 @@ TEST(a_replica_that_drains_fails_over_with_its_worker)
     world_settle(&w);
     CHECK_STR(world_show(&w, "p#1"), "p#1 Running w1@2");
     CHECK(instance_is_draining(world_instance(&w, "p#1")));
-    CHECK_INT(world_report(&w, "w2", "g", "p#1", 1, RUN_DRAINED), 0);           /* the old one has no say */
+    /* A report from the previous worker is ignored. */
+    CHECK_INT(world_report(&w, "w2", "g", "p#1", 1, RUN_DRAINED), 0);
     CHECK(world_instance(&w, "p#1") != NULL);
     CHECK_INT(world_report(&w, "w1", "g", "p#1", 2, RUN_DRAINED), 0);
     CHECK(world_instance(&w, "p#1") == NULL);
     world_free(&w);
 }
 
-TEST(a_session_that_nobody_can_open_is_given_up)
+TEST(draining_is_abandoned_after_repeated_failures)
 {
     struct world w;
     start_draining(&w);
@@ -100,7 +102,7 @@ TEST(a_session_that_nobody_can_open_is_given_up)
     world_free(&w);
 }
 
-TEST(a_replica_that_is_wanted_again_while_it_drains_subscribes_again)
+TEST(draining_replica_resubscribes_after_scaling_back_up)
 {
     struct world w;
     start_draining(&w);
@@ -109,18 +111,19 @@ TEST(a_replica_that_is_wanted_again_while_it_drains_subscribes_again)
     world_settle(&w);
     CHECK_STR(world_show(&w, "p#1"), "p#1 Running w2@2");
     CHECK(!instance_is_draining(world_instance(&w, "p#1")));
-    CHECK_INT(world_report(&w, "w2", "g", "p#1", 1, RUN_DRAINED), 0);           /* of the epoch before */
+    CHECK_INT(world_report(&w, "w2", "g", "p#1", 1, RUN_DRAINED), 0); /* This report has a stale epoch. */
     CHECK_STR(world_show(&w, "p#1"), "p#1 Running w2@2");
     world_free(&w);
 }
 
-TEST(a_replica_that_drains_drains_on_through_another_update)
+TEST(draining_continues_during_another_update)
 {
     struct world w;
     start_draining(&w);
     CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'b'}]}", NULL), 0);
     CHECK(instance_is_draining(world_instance(&w, "p#1")));
-    CHECK_INT(world_report(&w, "w1", "g", "p", world_instance(&w, "p")->current.epoch, RUN_FAILED), 0);   /* and back */
+    /* The failure triggers a rollback. */
+    CHECK_INT(world_report(&w, "w1", "g", "p", world_instance(&w, "p")->current.epoch, RUN_FAILED), 0);
     CHECK(instance_is_draining(world_instance(&w, "p#1")));
     check_snapshot(&w);
     world_settle(&w);
@@ -128,7 +131,7 @@ TEST(a_replica_that_drains_drains_on_through_another_update)
     world_free(&w);
 }
 
-TEST(a_replica_that_had_started_when_the_update_failed_drains_too)
+TEST(rollback_drains_a_new_replica_that_had_started)
 {
     struct world w;
     start(&w, REPLICAS(2));
@@ -142,8 +145,9 @@ TEST(a_replica_that_had_started_when_the_update_failed_drains_too)
     world_free(&w);
 }
 
-/* By itself it gets all events: nobody may still share them with it. */
-TEST(the_last_replica_without_a_key_subscribes_by_itself_when_the_others_have_left)
+/* A single replica uses a non-shared subscription and receives all events, so the other replicas must unsubscribe
+ * first. */
+TEST(last_unkeyed_replica_resubscribes_after_the_others_unsubscribe)
 {
     struct world w;
     start(&w, REPLICAS(3));
@@ -155,7 +159,7 @@ TEST(the_last_replica_without_a_key_subscribes_by_itself_when_the_others_have_le
         check_snapshot(&w);
         CHECK_INT(world_report(&w, world_instance(&w, name)->current.worker->id, "g", name, 2, i == 0 ? RUN_RUNNING : RUN_DRAINED), 0);
     }
-    CHECK_STR(world_show(&w, "p#1"), "p#1 Stopped -@2");             /* the update may still be taken back */
+    CHECK_STR(world_show(&w, "p#1"), "p#1 Stopped -@2"); /* The replica is kept in case the update is rolled back. */
     CHECK(instance_is_draining(world_instance(&w, "p#2")));
     CHECK_STR(world_show(&w, "p"), "p Deploying w1@2");
     check_snapshot(&w);
@@ -166,7 +170,7 @@ TEST(the_last_replica_without_a_key_subscribes_by_itself_when_the_others_have_le
     world_free(&w);
 }
 
-TEST(a_replica_that_does_not_run_is_not_waited_for)
+TEST(scale_down_does_not_wait_for_a_replica_that_is_not_running)
 {
     struct world w;
     start(&w, REPLICAS(2));
@@ -176,7 +180,7 @@ TEST(a_replica_that_does_not_run_is_not_waited_for)
     world_free(&w);
 }
 
-TEST(who_has_left_a_share_returns_when_the_update_fails)
+TEST(rollback_restores_a_replica_that_left_the_shared_subscription)
 {
     struct world w;
     start(&w, REPLICAS(2));
@@ -188,7 +192,7 @@ TEST(who_has_left_a_share_returns_when_the_update_fails)
     world_free(&w);
 }
 
-TEST(who_is_done_with_its_session_returns_when_the_update_fails)
+TEST(rollback_restores_a_drained_replica)
 {
     struct world w;
     start(&w, REPLICAS(3));
@@ -206,8 +210,8 @@ TEST(who_is_done_with_its_session_returns_when_the_update_fails)
     world_free(&w);
 }
 
-/* It left after an update that was complete: the next one does not bring it back. */
-TEST(who_is_done_with_its_session_goes_when_the_next_update_ends)
+/* An earlier, completed update removed the replica, so rolling back the next update must not restore it. */
+TEST(drained_replica_is_deleted_when_the_next_update_ends)
 {
     for (unsigned fails = 0; fails < 2; fails++) {
         struct world w;
@@ -223,7 +227,7 @@ TEST(who_is_done_with_its_session_goes_when_the_next_update_ends)
     }
 }
 
-TEST(new_replicas_of_a_keyed_pipeline_run_before_the_others_let_go)
+TEST(new_keyed_replicas_start_before_existing_replicas_release_keys)
 {
     struct world w;
     start(&w, KEYED(2));
@@ -238,7 +242,7 @@ TEST(new_replicas_of_a_keyed_pipeline_run_before_the_others_let_go)
     world_free(&w);
 }
 
-/* ---- what broker sessions may remember ---- */
+/* ---- Previous programs, whose subscriptions may remain in the broker session ---- */
 
 static const char *former(struct world *w, const char *name)
 {
@@ -250,7 +254,7 @@ static const char *former(struct world *w, const char *name)
     return text_builder_cstr(&text);
 }
 
-TEST(what_ran_before_is_remembered_until_the_new_version_runs)
+TEST(previous_program_is_recorded_until_the_new_version_runs)
 {
     struct world w;
     start(&w, REPLICAS(1));
@@ -270,7 +274,7 @@ TEST(what_ran_before_is_remembered_until_the_new_version_runs)
     world_free(&w);
 }
 
-TEST(what_was_tried_is_remembered_on_the_way_back)
+TEST(failed_program_is_recorded_during_rollback)
 {
     struct world w;
     start(&w, REPLICAS(1));
@@ -284,7 +288,7 @@ TEST(what_was_tried_is_remembered_on_the_way_back)
     world_free(&w);
 }
 
-TEST(the_list_of_what_was_tried_has_an_end_and_keeps_what_ran_first)
+TEST(previous_program_list_is_bounded_and_keeps_the_oldest_entry)
 {
     struct world w;
     char spec[128];
@@ -298,7 +302,7 @@ TEST(the_list_of_what_was_tried_has_an_end_and_keeps_what_ran_first)
     world_free(&w);
 }
 
-/* ---- replicas that remember: the cut ---- */
+/* ---- Rescaling stateful pipelines ---- */
 static const struct cut_record *start_remembering(struct world *w, const char *spec)
 {
     start(w, spec);
@@ -312,7 +316,7 @@ static void runs(struct world *w, const char *name)
     CHECK_INT(world_report(w, instance->current.worker->id, "g", name, instance->current.epoch, RUN_RUNNING), 0);
 }
 
-TEST(the_cut_is_ordered_when_all_look_out_for_it_and_nobody_leaves_before_it_is_over)
+TEST(rescale_barrier_waits_for_all_replicas_and_precedes_draining)
 {
     struct world w;
     const struct cut_record *cut = start_remembering(&w, KEYED(3));
@@ -333,7 +337,7 @@ TEST(the_cut_is_ordered_when_all_look_out_for_it_and_nobody_leaves_before_it_is_
     world_free(&w);
 }
 
-TEST(an_update_that_is_taken_back_makes_no_cut_and_one_that_is_superseded_makes_one)
+TEST(rollback_cancels_the_rescale_barrier_but_a_superseding_update_does_not)
 {
     struct world w;
     const struct cut_record *cut = start_remembering(&w, KEYED(2));
@@ -346,7 +350,8 @@ TEST(an_update_that_is_taken_back_makes_no_cut_and_one_that_is_superseded_makes_
     CHECK_INT(world_put(&w, KEYED(5), NULL), 0);
     runs(&w, "p#4");
     CHECK_INT(world_put(&w, KEYED(3), NULL), 0);
-    for (uint32_t step = 0; step < 4; step++) world_settle(&w);      /* each that stays, and the cut */
+    /* One step for each of the three replicas, and one for the barrier. */
+    for (uint32_t step = 0; step < 4; step++) world_settle(&w);
     CHECK(cut->phase == RUN_CUT_OVER && cut->from == 2 && cut->to == 3);
     world_free(&w);
 }

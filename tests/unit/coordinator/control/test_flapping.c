@@ -1,4 +1,4 @@
-/* A worker that is lost again and again gets no new work until it has been connected for long enough. */
+/* Tests flapping detection. A worker that is lost repeatedly gets no new pipelines until its connection is stable. */
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
@@ -7,7 +7,7 @@ static const struct worker *worker(struct world *w, const char *id)
     return control_worker(w->control, id);
 }
 
-/* Killed after `life_ms`, back as a new process at once. */
+/* Kills the worker after `uptime_ms` and immediately restarts it as a new process. */
 static void live(struct world *w, const char *id, uint64_t life_ms)
 {
     world_pass(w, life_ms);
@@ -26,7 +26,7 @@ static void make_flapping(struct world *w, const char *id)
     CHECK_INT(counts.workers_flapping, 1);
 }
 
-TEST(the_third_short_life_in_a_row_makes_a_worker_flapping_and_that_is_told_once)
+TEST(third_quick_loss_marks_a_worker_as_flapping_and_records_one_event)
 {
     struct world w;
     world_init(&w);
@@ -42,7 +42,7 @@ TEST(the_third_short_life_in_a_row_makes_a_worker_flapping_and_that_is_told_once
     world_free(&w);
 }
 
-TEST(a_life_is_short_below_the_limit_only)
+TEST(loss_counts_as_a_flap_only_below_the_stability_threshold)
 {
     static const struct { uint64_t life_ms; bool is_short; } cases[] = { { WORKER_STABLE_MS - 1, true }, { WORKER_STABLE_MS, false },
                                                                          { WORKER_STABLE_MS + 1, false } };
@@ -58,7 +58,7 @@ TEST(a_life_is_short_below_the_limit_only)
     }
 }
 
-TEST(a_worker_whose_coordinator_was_gone_did_not_flap)
+TEST(coordinator_failure_does_not_count_as_a_flap)
 {
     struct world w;
     world_init(&w);
@@ -74,7 +74,7 @@ TEST(a_worker_whose_coordinator_was_gone_did_not_flap)
     world_free(&w);
 }
 
-TEST(a_flapping_worker_gets_nothing_new_until_it_is_stable)
+TEST(flapping_worker_gets_no_new_pipelines_until_it_is_stable)
 {
     struct world w;
     world_init(&w);
@@ -101,7 +101,7 @@ TEST(a_flapping_worker_gets_nothing_new_until_it_is_stable)
     world_free(&w);
 }
 
-TEST(what_is_lost_waits_rather_than_going_to_a_flapping_worker_while_another_is_stable)
+TEST(failover_avoids_a_flapping_worker_even_if_stable_workers_are_full)
 {
     struct world w;
     world_init(&w);
@@ -113,14 +113,14 @@ TEST(what_is_lost_waits_rather_than_going_to_a_flapping_worker_while_another_is_
     CHECK_STR(world_show(&w, "p1"), "p1 Running w3@1");
     world_close(&w, "w3");
     world_run(&w);
-    CHECK_STR(world_show(&w, "p1"), "p1 Failed w3@1");      /* w2 is full */
+    CHECK_STR(world_show(&w, "p1"), "p1 Failed w3@1"); /* The only stable worker, w2, is full. */
     world_pass(&w, WORKER_STABLE_MS);
     world_run(&w);
     CHECK_STR(world_show(&w, "p1"), "p1 Deploying w1@2");
     world_free(&w);
 }
 
-TEST(when_all_ready_workers_flap_somebody_does_the_work)
+TEST(flapping_worker_is_used_if_no_stable_worker_is_ready)
 {
     struct world w;
     world_init(&w);
@@ -134,7 +134,7 @@ TEST(when_all_ready_workers_flap_somebody_does_the_work)
     world_free(&w);
 }
 
-TEST(a_new_process_that_came_before_the_loss_was_seen_ends_a_life_too)
+TEST(restart_before_the_loss_is_detected_counts_as_a_flap)
 {
     struct world w;
     world_init(&w);
@@ -150,7 +150,7 @@ TEST(a_new_process_that_came_before_the_loss_was_seen_ends_a_life_too)
     world_free(&w);
 }
 
-TEST(a_stable_word_for_another_life_is_stale)
+TEST(worker_stable_command_for_an_earlier_join_is_stale)
 {
     struct world w;
     world_init(&w);

@@ -1,4 +1,4 @@
-/* Groups: versions, what a new version touches, what is refused; connectors and the rest of the commands. */
+/* Tests creating, updating and deleting pipeline groups and connectors. */
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
@@ -15,7 +15,7 @@ static void start(struct world *w)
     INVARIANT(world_join(w, "w1", 1) == 0 && world_join(w, "w2", 1) == 0 && world_connector(w, "mq", "b1") == 0);
 }
 
-TEST(a_new_group_is_placed_in_the_same_entry)
+TEST(new_group_is_created_and_placed_in_one_log_entry)
 {
     struct world w;
     start(&w);
@@ -34,7 +34,7 @@ TEST(a_new_group_is_placed_in_the_same_entry)
     world_free(&w);
 }
 
-TEST(a_group_without_workers_waits_and_is_placed_when_one_comes)
+TEST(unplaced_group_is_placed_when_a_worker_joins)
 {
     struct world w;
     world_init(&w);
@@ -49,7 +49,7 @@ TEST(a_group_without_workers_waits_and_is_placed_when_one_comes)
     world_free(&w);
 }
 
-TEST(a_new_version_touches_only_what_changed)
+TEST(update_restarts_only_changed_pipelines)
 {
     struct world w;
     start(&w);
@@ -80,7 +80,7 @@ TEST(a_new_version_touches_only_what_changed)
     world_free(&w);
 }
 
-TEST(routes_restart_nothing_and_a_dead_letter_topic_everything)
+TEST(route_change_restarts_no_pipelines_and_dead_letter_change_restarts_all)
 {
     struct world w;
     start(&w);
@@ -99,7 +99,7 @@ TEST(routes_restart_nothing_and_a_dead_letter_topic_everything)
     world_free(&w);
 }
 
-TEST(replicas_are_spread_named_and_kept)
+TEST(replicas_are_spread_across_workers_and_drained_on_scale_down)
 {
     struct world w;
     start(&w);
@@ -108,14 +108,15 @@ TEST(replicas_are_spread_named_and_kept)
     CHECK_STR(world_show(&w, "p#1"), "p#1 Deploying w2@1");
     world_settle(&w);
     CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'a'}]}", NULL), 0);
-    CHECK_STR(world_show(&w, "p#2"), "p#2 Deploying w1@2");    /* without its subscription */
+    CHECK_STR(world_show(&w, "p#2"), "p#2 Deploying w1@2"); /* The new assignment has no subscription. */
     world_settle(&w);
     CHECK_STR(world_show(&w, "p#1"), "p#1 Deploying w2@2");
     world_settle(&w);
     CHECK_STR(world_show(&w, "p"), "p Deploying w1@2");
     CHECK_INT(w.control->instances.count, 3);
     world_settle(&w);
-    CHECK_STR(world_show(&w, "p#1"), "p#1 Running w2@2");      /* they work off what their broker sessions hold */
+    /* The removed replicas are draining their broker sessions. */
+    CHECK_STR(world_show(&w, "p#1"), "p#1 Running w2@2");
     CHECK_INT(world_report(&w, "w2", "g", "p#1", 2, RUN_DRAINED), 0);
     CHECK_INT(world_report(&w, "w1", "g", "p#2", 2, RUN_DRAINED), 0);
     CHECK_INT(w.control->instances.count, 1);
@@ -131,19 +132,20 @@ static const char *put_affine(struct world *w, const char *source, const char *w
     return world_show(w, "p0");
 }
 
-TEST(a_changed_affinity_moves_the_pipeline_if_that_worker_can_take_it)
+TEST(affinity_change_moves_the_pipeline_if_the_worker_is_eligible)
 {
     struct world w;
     start(&w);
     CHECK_STR(put_affine(&w, "a", "w1"), "p0 Running w1@1");
     CHECK_STR(put_affine(&w, "a", "w2"), "p0 Running w2@2");
-    CHECK_STR(put_affine(&w, "a", "w3"), "p0 Running w2@3");           /* there is none */
+    CHECK_STR(put_affine(&w, "a", "w3"), "p0 Running w2@3"); /* w3 has not joined yet. */
     CHECK_INT(world_join(&w, "w3", 1), 0);
-    CHECK_STR(put_affine(&w, "b", "w3"), "p0 Running w2@4");           /* another program is no reason to move */
+    /* Changing only the program does not move the pipeline. */
+    CHECK_STR(put_affine(&w, "b", "w3"), "p0 Running w2@4");
     world_free(&w);
 }
 
-TEST(a_selector_that_the_worker_no_longer_fits_moves_the_pipeline)
+TEST(selector_change_moves_the_pipeline_to_a_matching_worker)
 {
     struct world w;
     start(&w);
@@ -157,11 +159,12 @@ TEST(a_selector_that_the_worker_no_longer_fits_moves_the_pipeline)
     world_settle(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w3@2");
     CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'a','worker_selector':{'zone':'b'}}]}", NULL), 0);
-    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w3@2");              /* nobody is in that zone: what ran before goes on */
+    /* No worker is in zone b, so the previous version keeps running. */
+    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w3@2");
     world_settle(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w3@2");
     CHECK(instance_is_run(world_instance(&w, "p0")));
-    CHECK(strstr(instance_error(world_instance(&w, "p0")), "no ready worker has room and the labels") != NULL);
+    CHECK(strstr(instance_error(world_instance(&w, "p0")), "no ready worker has free capacity and matching labels") != NULL);
     world_pass(&w, w.policy.stuck_ms);
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w3@2");
@@ -170,7 +173,7 @@ TEST(a_selector_that_the_worker_no_longer_fits_moves_the_pipeline)
     world_free(&w);
 }
 
-TEST(a_worker_with_an_old_program_does_not_resume_it)
+TEST(reconnected_worker_does_not_resume_an_outdated_program)
 {
     struct world w;
     world_init(&w);
@@ -204,7 +207,7 @@ TEST(versions_are_kept_up_to_the_limit_and_the_last_one_is_active)
     world_free(&w);
 }
 
-/* ---- refusals ---- */
+/* ---- Rejected commands ---- */
 
 static struct command *put_of(struct world *w, const char *spec_json, const struct group *existing)
 {
@@ -216,7 +219,7 @@ static struct command *put_of(struct world *w, const char *spec_json, const stru
     return cmd;
 }
 
-TEST(group_puts_that_do_not_fit_are_refused_whole)
+TEST(invalid_group_put_is_rejected_without_side_effects)
 {
     struct world w;
     start(&w);
@@ -254,7 +257,7 @@ TEST(group_puts_that_do_not_fit_are_refused_whole)
     world_free(&w);
 }
 
-TEST(a_deleted_group_takes_its_instances_and_ends_their_moves)
+TEST(deleting_a_group_removes_its_instances_and_ends_their_migrations)
 {
     struct world w;
     start(&w);
@@ -294,9 +297,9 @@ TEST(the_number_of_groups_is_limited)
     world_free(&w);
 }
 
-/* ---- connectors ---- */
+/* ---- Connectors ---- */
 
-TEST(a_changed_connector_renews_its_users_and_an_equal_one_nothing)
+TEST(connector_put_restarts_its_pipelines_only_if_the_settings_changed)
 {
     struct world w;
     start(&w);
@@ -330,7 +333,7 @@ TEST(a_connector_in_use_cannot_be_deleted)
     CHECK_INT(world_put(&w, TWO, NULL), 0);
     cmd = world_command(&w, COMMAND_CONNECTOR_DELETED);
     cmd->connector_deleted.name = command_text(cmd, TEXT("mq"));
-    CHECK_INT(world_apply(&w, cmd), ERR_BUSY);                 /* the group may still return to it */
+    CHECK_INT(world_apply(&w, cmd), ERR_BUSY); /* A rollback could still need the connector. */
     world_settle(&w);
     world_settle(&w);
     cmd = world_command(&w, COMMAND_CONNECTOR_DELETED);
@@ -340,7 +343,7 @@ TEST(a_connector_in_use_cannot_be_deleted)
     world_free(&w);
 }
 
-TEST(a_connector_posted_again_with_other_content_exists)
+TEST(creating_an_existing_connector_with_different_settings_fails)
 {
     struct world w;
     start(&w);
@@ -354,7 +357,7 @@ TEST(a_connector_posted_again_with_other_content_exists)
     world_free(&w);
 }
 
-TEST(a_connector_that_was_deleted_is_not_created_by_a_change_that_was_under_way)
+TEST(in_flight_update_does_not_recreate_a_deleted_connector)
 {
     struct world w;
     world_init(&w);

@@ -1,4 +1,5 @@
-/* Planned moves away from a worker that lives: prepare the target, stop the source, release the target; and every death in between. */
+/* Tests planned moves, including a worker failure in each phase. A planned move prepares the target, stops the source
+ * and then starts the target. */
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
@@ -10,14 +11,14 @@ static void moving(struct world *w)
     INVARIANT(world_move(w, world_instance(w, "p0"), "w2") == 0);
 }
 
-/* "preparing w1@1 w2@2 held": what each of the two is told to do. */
+/* Formats the handover phase and the desired epoch of each worker, for example "preparing w1@1 w2@2 paused". */
 static const char *told(struct world *w)
 {
     static char out[96];
     const struct instance *i = world_instance(w, "p0");
     unsigned w1 = (unsigned)instance_desired_epoch(i, control_worker(w->control, "w1"));
     unsigned w2 = (unsigned)instance_desired_epoch(i, control_worker(w->control, "w2"));
-    snprintf(out, sizeof out, "%s w1@%u w2@%u%s", handover_name(i->handover), w1, w2, instance_is_target_held(i) ? " held" : "");
+    snprintf(out, sizeof out, "%s w1@%u w2@%u%s", handover_name(i->handover), w1, w2, instance_is_target_held(i) ? " paused" : "");
     return out;
 }
 
@@ -30,10 +31,10 @@ TEST(the_target_prepares_then_the_source_stops_then_the_target_connects)
 {
     struct world w;
     moving(&w);
-    CHECK_STR(told(&w), "preparing w1@1 w2@2 held");
+    CHECK_STR(told(&w), "preparing w1@1 w2@2 paused");
     uint64_t w1_index = control_worker(w.control, "w1")->desired_index;
     CHECK_INT(report(&w, "w2", 2, RUN_PREPARED), 0);
-    CHECK_STR(told(&w), "stopping w1@0 w2@2 held");
+    CHECK_STR(told(&w), "stopping w1@0 w2@2 paused");
     CHECK(control_worker(w.control, "w1")->desired_index > w1_index);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
     CHECK_INT(world_instance(&w, "p0")->migration->status, MIGRATION_SWITCHING);
@@ -47,7 +48,7 @@ TEST(the_target_prepares_then_the_source_stops_then_the_target_connects)
     world_free(&w);
 }
 
-TEST(late_and_repeated_reports_change_nothing_in_a_hand_over)
+TEST(late_and_duplicate_reports_do_not_affect_a_handover)
 {
     struct world w;
     moving(&w);
@@ -55,13 +56,13 @@ TEST(late_and_repeated_reports_change_nothing_in_a_hand_over)
     const struct worker *w1 = control_worker(w.control, "w1"), *w2 = control_worker(w.control, "w2");
     CHECK_INT(report(&w, "w2", 1, RUN_PREPARED), 0);
     CHECK_INT(report(&w, "w1", 1, RUN_PREPARED), 0);
-    CHECK_STR(told(&w), "preparing w1@1 w2@2 held");
+    CHECK_STR(told(&w), "preparing w1@1 w2@2 paused");
     CHECK(!instance_report_matters(p0, w1, (struct report_view){ .epoch = 1, .state = RUN_PREPARED }));
     CHECK(instance_report_matters(p0, w2, (struct report_view){ .epoch = 2, .state = RUN_PREPARED }));
     CHECK_INT(report(&w, "w2", 2, RUN_PREPARED), 0);
     CHECK(!instance_report_matters(p0, w2, (struct report_view){ .epoch = 2, .state = RUN_PREPARED }));
     CHECK_INT(report(&w, "w1", 1, RUN_RUNNING), 0);
-    CHECK_STR(told(&w), "stopping w1@0 w2@2 held");
+    CHECK_STR(told(&w), "stopping w1@0 w2@2 paused");
     CHECK_INT(report(&w, "w1", 1, RUN_STOPPED), 0);
     CHECK_INT(report(&w, "w1", 1, RUN_STOPPED), 0);
     CHECK_INT(report(&w, "w2", 2, RUN_PREPARED), 0);
@@ -69,7 +70,7 @@ TEST(late_and_repeated_reports_change_nothing_in_a_hand_over)
     world_free(&w);
 }
 
-TEST(a_source_that_does_not_say_that_it_stopped_is_taken_over_in_time)
+TEST(handover_proceeds_after_a_timeout_if_the_source_does_not_stop)
 {
     struct world w;
     moving(&w);
@@ -87,7 +88,7 @@ TEST(a_source_that_does_not_say_that_it_stopped_is_taken_over_in_time)
     world_free(&w);
 }
 
-TEST(a_target_lost_before_the_source_was_stopped_leaves_it_running)
+TEST(source_keeps_running_if_the_target_is_lost_while_preparing)
 {
     struct world w;
     moving(&w);
@@ -98,7 +99,7 @@ TEST(a_target_lost_before_the_source_was_stopped_leaves_it_running)
     world_free(&w);
 }
 
-TEST(a_target_lost_after_the_source_was_told_to_stop_gives_it_a_new_epoch)
+TEST(source_restarts_at_a_new_epoch_if_the_target_is_lost_after_the_stop_request)
 {
     struct world w;
     moving(&w);
@@ -107,14 +108,14 @@ TEST(a_target_lost_after_the_source_was_told_to_stop_gives_it_a_new_epoch)
     world_run(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3");
     CHECK_STR(told(&w), " w1@3 w2@0");
-    CHECK_INT(report(&w, "w1", 1, RUN_STOPPED), 0);         /* of the epoch that it was told to stop */
+    CHECK_INT(report(&w, "w1", 1, RUN_STOPPED), 0); /* This late report is for the revoked epoch. */
     CHECK_INT(report(&w, "w1", 3, RUN_RUNNING), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@3");
     CHECK_INT(w.control->migrations_open, 0);
     world_free(&w);
 }
 
-TEST(a_target_that_fails_after_the_source_has_stopped_returns_the_pipeline_at_once)
+TEST(pipeline_returns_to_the_stopped_source_if_the_target_fails)
 {
     struct world w;
     moving(&w);
@@ -127,7 +128,7 @@ TEST(a_target_that_fails_after_the_source_has_stopped_returns_the_pipeline_at_on
     world_free(&w);
 }
 
-TEST(a_source_lost_in_a_hand_over_lets_the_target_go_on)
+TEST(target_starts_if_the_source_is_lost_during_a_handover)
 {
     for (int phase = 0; phase < 3; phase++) {
         struct world w;
@@ -145,7 +146,7 @@ TEST(a_source_lost_in_a_hand_over_lets_the_target_go_on)
     }
 }
 
-TEST(both_lost_in_a_hand_over_need_a_third)
+TEST(third_worker_takes_over_if_both_workers_of_a_handover_are_lost)
 {
     struct world w;
     moving(&w);
@@ -163,13 +164,13 @@ TEST(both_lost_in_a_hand_over_need_a_third)
     world_free(&w);
 }
 
-TEST(an_update_follows_a_hand_over_that_has_stopped_the_source)
+TEST(update_waits_for_a_handover_that_is_stopping_the_source)
 {
     struct world w;
     moving(&w);
     CHECK_INT(report(&w, "w2", 2, RUN_PREPARED), 0);
     CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'s2'}]}", NULL), 0);
-    CHECK_STR(told(&w), "stopping w1@0 w2@2 held");            /* what ran is to run again first */
+    CHECK_STR(told(&w), "stopping w1@0 w2@2 paused"); /* The move completes with the previous program first. */
     CHECK_INT(report(&w, "w1", 1, RUN_STOPPED), 0);
     CHECK_STR(told(&w), "released w1@0 w2@2");
     CHECK_INT(report(&w, "w2", 2, RUN_RUNNING), 0);
@@ -179,7 +180,7 @@ TEST(an_update_follows_a_hand_over_that_has_stopped_the_source)
     world_free(&w);
 }
 
-TEST(a_target_that_connects_at_once_is_taken_as_it_is)
+TEST(target_may_report_running_without_reporting_prepared)
 {
     struct world w;
     moving(&w);
@@ -189,7 +190,7 @@ TEST(a_target_that_connects_at_once_is_taken_as_it_is)
     world_free(&w);
 }
 
-TEST(a_hand_over_survives_a_snapshot)
+TEST(handover_survives_a_snapshot)
 {
     struct world w;
     moving(&w);
@@ -201,14 +202,14 @@ TEST(a_hand_over_survives_a_snapshot)
     CHECK(control_hash(copy) == control_hash(w.control));
     control_free(w.control);
     w.control = copy;
-    CHECK_STR(told(&w), "stopping w1@0 w2@2 held");
+    CHECK_STR(told(&w), "stopping w1@0 w2@2 paused");
     world_pass(&w, w.policy.handover_ms);
     CHECK_STR(world_plan(&w), "REPORTED\n");
     bytes_buffer_free(&bytes);
     world_free(&w);
 }
 
-TEST(a_failover_waits_for_nobody)
+TEST(failover_starts_the_target_without_a_handover)
 {
     struct world w;
     world_init(&w);

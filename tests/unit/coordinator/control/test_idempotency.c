@@ -1,4 +1,4 @@
-/* Idempotency keys in the state: what is known, for how long, and how much of it. */
+/* Tests the storage, expiry and size limits of idempotency keys. */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -45,7 +45,7 @@ static bool survives_a_snapshot(const struct world *w)
     return is_same;
 }
 
-TEST(an_effect_and_its_key_are_applied_together_and_once)
+TEST(command_and_its_key_are_applied_atomically_and_only_once)
 {
     struct world w;
     world_init(&w);
@@ -60,7 +60,7 @@ TEST(an_effect_and_its_key_are_applied_together_and_once)
     world_free(&w);
 }
 
-TEST(a_refused_effect_leaves_no_key)
+TEST(rejected_command_stores_no_key)
 {
     struct world w;
     world_init(&w);
@@ -72,23 +72,24 @@ TEST(a_refused_effect_leaves_no_key)
     world_free(&w);
 }
 
-TEST(the_first_answer_counts)
+TEST(only_the_first_response_is_stored)
 {
     struct world w;
     world_init(&w);
     CHECK_INT(world_apply(&w, connector_of(&w, "ci", "k", "a")), 0);
-    CHECK_INT(keep(&w, "k", 5, 201, TEXT("{}")), ERR_REPEATED);            /* of another request */
+    CHECK_INT(keep(&w, "k", 5, 201, TEXT("{}")), ERR_REPEATED); /* The hash belongs to a different request. */
     CHECK_INT(keep(&w, "k", UINT64_MAX - 7, 201, TEXT("{\"a\":\"\\u0000 \xc3\xa4\"}")), 0);
     CHECK_INT(keep(&w, "k", UINT64_MAX - 7, 200, TEXT("{}")), ERR_REPEATED);
     CHECK_INT(look(&w, "ci", "k")->status, 201);
     CHECK_STR(look(&w, "ci", "k")->body, "{\"a\":\"\\u0000 \xc3\xa4\"}");
     CHECK_STR(look(&w, "ci", "k")->etag, "\"1\"");
-    CHECK_INT(keep(&w, "refused", 9, 404, TEXT("{\"code\":\"x\"}")), 0);   /* an answer without an effect */
+    /* A response can be stored for a request that changed nothing. */
+    CHECK_INT(keep(&w, "refused", 9, 404, TEXT("{\"code\":\"x\"}")), 0);
     CHECK(survives_a_snapshot(&w));
     world_free(&w);
 }
 
-TEST(keys_are_forgotten_after_a_day)
+TEST(keys_expire_after_a_day)
 {
     struct world w;
     world_init(&w);
@@ -103,7 +104,7 @@ TEST(keys_are_forgotten_after_a_day)
     world_free(&w);
 }
 
-TEST(the_newest_keys_are_kept_and_no_more)
+TEST(oldest_keys_are_evicted_at_the_limit)
 {
     struct world w;
     char key[16];
@@ -119,7 +120,7 @@ TEST(the_newest_keys_are_kept_and_no_more)
     world_free(&w);
 }
 
-TEST(old_bodies_make_room_for_new_ones_but_their_keys_stay)
+TEST(old_response_bodies_are_evicted_but_their_keys_remain)
 {
     struct world w;
     char key[16], *body = mem_zalloc(LIMIT_IDEMPOTENCY_BODY_BYTES_MAX + 1);
@@ -138,7 +139,8 @@ TEST(old_bodies_make_room_for_new_ones_but_their_keys_stay)
     cmd->request_kept.key = command_text(cmd, TEXT("big"));
     cmd->request_kept.body = command_items(cmd, LIMIT_IDEMPOTENCY_BODY_BYTES_MAX + 2, 1);
     memset(cmd->request_kept.body, 'y', LIMIT_IDEMPOTENCY_BODY_BYTES_MAX + 1);
-    CHECK_INT(world_apply(&w, cmd), 0);              /* its proposer had another limit */
+    /* An oversized body is accepted because the proposer may have a higher limit. */
+    CHECK_INT(world_apply(&w, cmd), 0);
     CHECK(w.control->requests_bytes <= LIMIT_IDEMPOTENCY_BYTES_MAX);
     free(body);
     world_free(&w);

@@ -1,8 +1,8 @@
-/* Who is lost, when, and for which reason. */
+/* Tests failure detection: when a worker is considered lost, and with which cause. */
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
-/* A worker as the state shows it; its session is held by `node`. */
+/* A failure detector running on coordinator 1, and the replicated record of one worker. */
 struct scene {
     struct liveness l;
     struct worker worker;
@@ -23,7 +23,7 @@ static const char *verdict(struct scene *s, uint64_t now_ms)
     return worker_reason_name(liveness_verdict(&s->l, &s->worker, now_ms));
 }
 
-TEST(an_own_socket_is_lost_when_it_closes_falls_silent_or_sends_no_heartbeat)
+TEST(local_worker_is_lost_on_close_silence_or_heartbeat_timeout)
 {
     struct scene s;
     scene_init(&s, 1, TRANSPORT_WS);
@@ -44,7 +44,7 @@ TEST(an_own_socket_is_lost_when_it_closes_falls_silent_or_sends_no_heartbeat)
     liveness_free(&s.l);
 }
 
-TEST(a_rest_worker_is_lost_by_its_heartbeats_only)
+TEST(rest_worker_is_lost_only_on_heartbeat_timeout)
 {
     struct scene s;
     scene_init(&s, 1, TRANSPORT_REST);
@@ -53,7 +53,7 @@ TEST(a_rest_worker_is_lost_by_its_heartbeats_only)
     liveness_free(&s.l);
 }
 
-TEST(a_witness_that_the_process_is_gone_counts_where_no_socket_is_open_and_until_a_heartbeat)
+TEST(process_exit_notice_is_overridden_by_an_open_socket_or_a_heartbeat)
 {
     struct scene s;
     scene_init(&s, 2, TRANSPORT_REST);
@@ -70,7 +70,7 @@ TEST(a_witness_that_the_process_is_gone_counts_where_no_socket_is_open_and_until
     liveness_free(&s.l);
 }
 
-TEST(the_close_of_an_older_session_means_nothing)
+TEST(closing_an_older_session_is_ignored)
 {
     struct scene s;
     scene_init(&s, 1, TRANSPORT_WS);
@@ -81,7 +81,7 @@ TEST(the_close_of_an_older_session_means_nothing)
     liveness_free(&s.l);
 }
 
-TEST(a_worker_that_goes_elsewhere_has_the_grace_and_its_close_afterwards_means_nothing_new)
+TEST(released_worker_has_a_grace_period_to_reconnect)
 {
     struct scene s;
     scene_init(&s, 1, TRANSPORT_WS);
@@ -90,13 +90,13 @@ TEST(a_worker_that_goes_elsewhere_has_the_grace_and_its_close_afterwards_means_n
     CHECK_INT(liveness_own_overdue(&s.l, 7, 2500), WORKER_REASON_NONE);
     CHECK_STR(verdict(&s, 4499), "");
     CHECK_STR(verdict(&s, 4500), "coordinator_gone");
-    s.worker.session = 8;                                  /* it has appeared */
+    s.worker.session = 8; /* The worker has reconnected to coordinator 2. */
     liveness_opened(&s.l, "w1", 8, 2, TRANSPORT_WS, 4500);
     CHECK_STR(verdict(&s, 4500), "");
     liveness_free(&s.l);
 }
 
-TEST(what_is_closed_is_not_released)
+TEST(releasing_a_closed_session_has_no_effect)
 {
     struct scene s;
     scene_init(&s, 1, TRANSPORT_WS);
@@ -113,7 +113,7 @@ static void gossip(struct scene *s, uint32_t node, bool with_session, uint64_t h
     liveness_node_heard(&s->l, node, &claim, with_session, now_ms);
 }
 
-TEST(the_workers_of_a_dead_coordinator_have_a_grace_from_the_noticing)
+TEST(grace_period_starts_when_a_coordinator_failure_is_detected)
 {
     struct scene s;
     scene_init(&s, 2, TRANSPORT_WS);
@@ -132,7 +132,7 @@ TEST(the_workers_of_a_dead_coordinator_have_a_grace_from_the_noticing)
     liveness_free(&s.l);
 }
 
-TEST(the_grace_counts_from_the_own_election_if_that_is_later)
+TEST(grace_period_restarts_when_this_node_is_elected)
 {
     struct scene s;
     scene_init(&s, 2, TRANSPORT_WS);
@@ -143,7 +143,7 @@ TEST(the_grace_counts_from_the_own_election_if_that_is_later)
     liveness_free(&s.l);
 }
 
-TEST(rest_workers_of_a_dead_coordinator_have_the_heartbeat_timeout)
+TEST(rest_workers_of_a_failed_coordinator_use_the_heartbeat_timeout)
 {
     struct scene s;
     scene_init(&s, 2, TRANSPORT_REST);
@@ -153,7 +153,7 @@ TEST(rest_workers_of_a_dead_coordinator_have_the_heartbeat_timeout)
     liveness_free(&s.l);
 }
 
-TEST(a_coordinator_that_restarted_has_forgotten_its_sessions)
+TEST(sessions_that_a_restarted_coordinator_no_longer_reports_expire)
 {
     struct scene s;
     scene_init(&s, 2, TRANSPORT_WS);
@@ -165,7 +165,7 @@ TEST(a_coordinator_that_restarted_has_forgotten_its_sessions)
     liveness_free(&s.l);
 }
 
-TEST(a_session_known_from_the_state_alone_has_a_grace_and_is_confirmed_by_gossip)
+TEST(unclaimed_session_has_a_grace_period_and_is_confirmed_by_gossip)
 {
     struct world w;
     struct scene s;
@@ -191,7 +191,7 @@ TEST(a_session_known_from_the_state_alone_has_a_grace_and_is_confirmed_by_gossip
     world_free(&w);
 }
 
-TEST(a_remote_worker_without_heartbeats_is_lost_even_if_its_holder_says_nothing)
+TEST(remote_worker_is_lost_on_heartbeat_timeout_without_a_close_notice)
 {
     struct scene s;
     scene_init(&s, 2, TRANSPORT_WS);
@@ -201,7 +201,7 @@ TEST(a_remote_worker_without_heartbeats_is_lost_even_if_its_holder_says_nothing)
     liveness_free(&s.l);
 }
 
-TEST(sessions_that_a_gone_coordinator_held_are_forgotten)
+TEST(sessions_of_a_failed_coordinator_are_pruned)
 {
     struct world w;
     struct scene s;
@@ -217,8 +217,8 @@ TEST(sessions_that_a_gone_coordinator_held_are_forgotten)
     world_free(&w);
 }
 
-/* The process stood still from 1500 to 5000; what the worker said meanwhile is read after the first look. */
-TEST(nobody_is_lost_for_a_standstill_of_this_process)
+/* The coordinator stalls from 1500 ms to 5000 ms. It reads the worker's queued messages only after the next poll. */
+TEST(coordinator_stall_does_not_mark_workers_as_lost)
 {
     struct scene s;
     scene_init(&s, 1, TRANSPORT_WS);

@@ -1,4 +1,4 @@
-/* Assignments, reports, and every rule of the planner about them, as traces. */
+/* Tests assignments, worker reports, and the planner's rules for retries, failovers and migrations. */
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
@@ -24,7 +24,7 @@ static int move(struct world *w, const char *name, uint64_t after_epoch, const c
     return world_apply(w, cmd);
 }
 
-/* Two workers; m1 moves p0 from w1 to w2. */
+/* Sets up two workers and starts migration m1, which moves p0 from w1 to w2. */
 static void p0_on_its_way(struct world *w)
 {
     two_workers(w, 1);
@@ -38,7 +38,7 @@ static int finish(struct world *w, const char *id, uint64_t epoch)
     return world_apply(w, cmd);
 }
 
-TEST(a_running_report_at_the_right_epoch_counts_and_no_other)
+TEST(running_report_must_match_the_assigned_worker_and_epoch)
 {
     struct world w;
     world_init(&w);
@@ -69,7 +69,7 @@ TEST(a_move_that_was_planned_on_an_older_epoch_is_skipped)
     world_free(&w);
 }
 
-TEST(a_target_that_is_full_or_draining_gets_nothing)
+TEST(full_or_draining_worker_is_rejected_as_a_target)
 {
     struct world w;
     two_workers(&w, 1);
@@ -96,7 +96,7 @@ TEST(a_failed_target_returns_the_pipeline_to_its_source)
     world_free(&w);
 }
 
-TEST(a_source_that_stops_during_a_move_leaves_nothing_to_return_to)
+TEST(pipeline_fails_if_its_source_is_fenced_and_its_target_fails)
 {
     struct world w;
     p0_on_its_way(&w);
@@ -112,7 +112,7 @@ TEST(a_source_that_stops_during_a_move_leaves_nothing_to_return_to)
     world_free(&w);
 }
 
-TEST(failures_are_retried_with_growing_waits_in_place_and_then_elsewhere)
+TEST(failures_are_retried_with_backoff_in_place_and_then_on_other_workers)
 {
     static const uint32_t waits_ms[] = { 1000, 2000, 4000, 8000, 16000, 30000, 30000 };
     static const char *const workers[] = { "w1", "w1", "w2", "w1", "w2", "w1", "w2" };
@@ -135,7 +135,7 @@ TEST(failures_are_retried_with_growing_waits_in_place_and_then_elsewhere)
     world_free(&w);
 }
 
-TEST(a_wall_clock_that_is_set_back_holds_no_retry_up)
+TEST(setting_the_wall_clock_back_does_not_delay_a_retry)
 {
     struct world w;
     two_workers(&w, 1);
@@ -145,7 +145,7 @@ TEST(a_wall_clock_that_is_set_back_holds_no_retry_up)
     world_free(&w);
 }
 
-TEST(a_lost_target_sends_a_planned_move_back_and_a_failover_on)
+TEST(losing_the_target_cancels_a_planned_move_but_redirects_a_failover)
 {
     struct world w;
     p0_on_its_way(&w);
@@ -171,7 +171,7 @@ TEST(a_lost_target_sends_a_planned_move_back_and_a_failover_on)
     world_free(&w);
 }
 
-TEST(source_and_target_lost_at_once_need_a_third)
+TEST(losing_source_and_target_together_fails_over_to_a_third_worker)
 {
     struct world w;
     p0_on_its_way(&w);
@@ -186,7 +186,7 @@ TEST(source_and_target_lost_at_once_need_a_third)
     world_free(&w);
 }
 
-TEST(all_workers_lost_and_the_first_that_comes_gets_everything)
+TEST(first_worker_to_join_after_a_total_outage_gets_all_pipelines)
 {
     struct world w;
     two_workers(&w, 3);
@@ -204,7 +204,7 @@ TEST(all_workers_lost_and_the_first_that_comes_gets_everything)
     world_free(&w);
 }
 
-TEST(a_silent_target_is_given_up_after_the_stuck_time)
+TEST(unresponsive_target_is_abandoned_after_the_stuck_timeout)
 {
     struct world w;
     p0_on_its_way(&w);
@@ -228,7 +228,7 @@ TEST(a_silent_target_is_given_up_after_the_stuck_time)
     world_free(&w);
 }
 
-TEST(a_silent_deployment_is_tried_elsewhere)
+TEST(stuck_deployment_is_retried_on_another_worker)
 {
     struct world w;
     world_init(&w);
@@ -238,7 +238,7 @@ TEST(a_silent_deployment_is_tried_elsewhere)
     world_free(&w);
 }
 
-TEST(ending_a_migration_that_ended_or_went_on_is_refused)
+TEST(finishing_an_unknown_or_stale_migration_is_rejected)
 {
     struct world w;
     p0_on_its_way(&w);
@@ -250,7 +250,7 @@ TEST(ending_a_migration_that_ended_or_went_on_is_refused)
     world_free(&w);
 }
 
-TEST(finished_migrations_are_forgotten_after_a_day)
+TEST(finished_migrations_are_pruned_after_a_day)
 {
     struct world w;
     p0_on_its_way(&w);
@@ -273,7 +273,7 @@ static int migrate(struct world *w, const char *name, const char *target, struct
     return plan_migrate(&in, world_instance(w, name), control_worker(w->control, target), &obstacle, out);
 }
 
-TEST(a_migration_on_request_says_what_is_in_its_way)
+TEST(rejected_manual_migration_reports_the_reason)
 {
     struct world w;
     two_workers(&w, 2);
@@ -292,7 +292,7 @@ TEST(a_migration_on_request_says_what_is_in_its_way)
     world_free(&w);
 }
 
-TEST(rebalancing_levels_with_as_few_moves_as_possible)
+TEST(manual_rebalancing_uses_the_fewest_moves)
 {
     struct world w;
     two_workers(&w, 10);
@@ -308,7 +308,7 @@ TEST(rebalancing_levels_with_as_few_moves_as_possible)
     world_free(&w);
 }
 
-TEST(rebalancing_takes_a_worker_that_has_just_come_back)
+TEST(manual_rebalancing_uses_a_worker_that_just_rejoined)
 {
     struct world w;
     world_init(&w);
@@ -324,7 +324,7 @@ TEST(rebalancing_takes_a_worker_that_has_just_come_back)
     world_free(&w);
 }
 
-TEST(a_target_that_starts_to_drain_is_not_empty_before_the_move_has_ended)
+TEST(worker_with_an_incoming_move_is_not_drained)
 {
     struct world w;
     two_workers(&w, 2);
@@ -355,7 +355,7 @@ TEST(a_target_that_restarts_gets_the_move_at_a_new_epoch)
     world_free(&w);
 }
 
-TEST(a_source_that_restarts_during_a_move_is_left_out)
+TEST(source_that_restarts_during_a_move_loses_its_assignment)
 {
     struct world w;
     p0_on_its_way(&w);

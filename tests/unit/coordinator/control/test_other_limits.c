@@ -1,4 +1,5 @@
-/* What a version with other limits and rules has proposed is applied and restored as it is. */
+/* Tests that commands proposed by a perun version with different limits and validation rules are applied and restored
+ * unchanged. */
 #include <stdio.h>
 
 #include "tests/unit/coordinator/control/world.h"
@@ -58,7 +59,7 @@ static int put_group(struct world *w, uint32_t number, uint32_t groups_max)
     return world_apply(w, cmd);
 }
 
-TEST(the_limit_on_a_number_is_that_of_the_command)
+TEST(count_limits_are_taken_from_the_command)
 {
     static const struct {
         int (*put)(struct world *w, uint32_t number, uint32_t count_max);
@@ -77,7 +78,7 @@ TEST(the_limit_on_a_number_is_that_of_the_command)
     }
 }
 
-TEST(a_spec_that_breaks_each_rule_of_this_version_is_applied_and_restored)
+TEST(spec_that_fails_current_validation_is_applied_and_restored)
 {
     struct world w;
     OWNED(text_builder) spec = { 0 };
@@ -102,7 +103,7 @@ TEST(a_spec_that_breaks_each_rule_of_this_version_is_applied_and_restored)
 static int set_retention(struct world *w, uint32_t events, uint32_t versions)
 {
     struct command *cmd = world_command(w, COMMAND_RETENTION_SET);
-#define KEPT(name, limit, first, least) cmd->retention_set.name = (limit);
+#define RETENTION(name, limit, first, least) cmd->retention_set.name = (limit);
 #include "coordinator/control/retention.def"
     cmd->retention_set.events = events;
     cmd->retention_set.versions = versions;
@@ -116,7 +117,7 @@ static int update(struct world *w)
     return world_put(w, spec, NULL);
 }
 
-TEST(the_state_keeps_as_much_as_the_log_says_and_a_leader_proposes_its_own_limits)
+TEST(retention_follows_the_log_until_the_leader_proposes_its_own_limits)
 {
     struct world w;
     world_init(&w);

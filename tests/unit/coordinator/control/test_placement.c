@@ -1,4 +1,4 @@
-/* Placement as a table: who gets the next pipeline, and why not the others. */
+/* Tests the rules that choose a worker for a pipeline. */
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
@@ -29,20 +29,21 @@ TEST(placement_follows_its_rules_in_order)
     CHECK_INT(world_join_with(&w, "w2", 1, 2, 100, "zone", "b"), 0);
     CHECK_INT(world_join_with(&w, "w1", 1, 2, 100, "zone", "a"), 0);
     CHECK_INT(world_join_with(&w, "w3", 1, 8, 3, NULL, NULL), 0);
-    CHECK_STR(chosen(&w, PLAIN, NULL, NULL), "w1");               /* nothing anywhere: the lowest id */
-    CHECK_INT(world_deploy(&w, 4), 0);                            /* one on w1 and w2 each, two on w3 (8 cores) */
+    CHECK_STR(chosen(&w, PLAIN, NULL, NULL), "w1"); /* All workers are idle, so the lowest id wins. */
+    CHECK_INT(world_deploy(&w, 4), 0); /* w1 and w2 get one pipeline each. w3 has 8 cores and gets two. */
     CHECK_INT(control_worker(w.control, "w3")->assigned_count, 2);
-    CHECK_STR(chosen(&w, PLAIN, NULL, NULL), "w3");               /* 0.5, 0.5, 0.25 */
+    CHECK_STR(chosen(&w, PLAIN, NULL, NULL), "w3"); /* w3 has the fewest pipelines per core (0.25 versus 0.5). */
     CHECK_STR(chosen(&w, PLAIN, "w2", NULL), "w2");
     CHECK_STR(chosen(&w, PLAIN, NULL, "w3"), "w1");
     CHECK_STR(chosen(&w, AFFINE, NULL, NULL), "w3");
     CHECK_STR(chosen(&w, ZONE_A, NULL, NULL), "w1");
-    CHECK_STR(chosen(&w, ZONE_A, "w2", NULL), "w1");              /* the selector is hard */
-    CHECK_STR(chosen(&w, ZONE_A, NULL, "w1"), "w1");              /* avoiding is soft */
+    /* The selector overrides the preference for the current worker. */
+    CHECK_STR(chosen(&w, ZONE_A, "w2", NULL), "w1");
+    CHECK_STR(chosen(&w, ZONE_A, NULL, "w1"), "w1"); /* An avoided worker is chosen if no other worker is eligible. */
     CHECK_STR(chosen(&w, ZONE_C, NULL, NULL), "-");
     CHECK_INT(world_put(&w, "{'name':'h','pipelines':[{'name':'q','source':'s'}]}", NULL), 0);
-    CHECK_STR(chosen(&w, AFFINE, NULL, NULL), "w1");              /* w3 is full */
-    CHECK_STR(chosen(&w, PLAIN, "w3", NULL), "w3");               /* who stays needs no room */
+    CHECK_STR(chosen(&w, AFFINE, NULL, NULL), "w1"); /* The preferred worker, w3, is full. */
+    CHECK_STR(chosen(&w, PLAIN, "w3", NULL), "w3"); /* Staying on the same worker needs no free capacity. */
     CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
     CHECK_STR(chosen(&w, AFFINE, NULL, NULL), "w2");
     CHECK_STR(chosen(&w, PLAIN, "w1", NULL), "w2");
@@ -51,7 +52,7 @@ TEST(placement_follows_its_rules_in_order)
     world_free(&w);
 }
 
-TEST(obstacles_are_named)
+TEST(placement_obstacles_have_descriptions)
 {
     struct world w;
     world_init(&w);
@@ -86,7 +87,7 @@ TEST(a_failover_keeps_replicas_apart)
     world_free(&w);
 }
 
-TEST(a_worker_that_was_lost_a_moment_ago_gets_nothing_new_while_there_is_another)
+TEST(recently_lost_worker_is_avoided_if_another_is_available)
 {
     struct world w;
     world_init(&w);

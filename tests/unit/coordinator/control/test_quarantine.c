@@ -1,4 +1,4 @@
-/* Workers run out of memory: who is found responsible, who is not, and how it ends. */
+/* Tests how pipelines that make workers run out of memory are identified, quarantined and released. */
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
@@ -11,7 +11,7 @@ static void join_all(struct world *w, uint32_t workers)
     }
 }
 
-/* Its socket closes when it was short of memory; what it had looks for another place and runs there. */
+/* Simulates an out-of-memory crash of the worker and lets its pipelines fail over. */
 static void die(struct world *w, const char *id)
 {
     const struct worker *worker = control_worker(w->control, id);
@@ -34,7 +34,7 @@ static const char *worker_of(struct world *w, const char *name)
     return instance->current.worker == NULL ? "" : instance->current.worker->id;
 }
 
-TEST(a_pipeline_that_three_workers_in_a_row_died_with_is_quarantined_and_the_others_are_not)
+TEST(only_the_pipeline_involved_in_three_oom_crashes_is_quarantined)
 {
     struct world w;
     world_init(&w);
@@ -55,13 +55,13 @@ TEST(a_pipeline_that_three_workers_in_a_row_died_with_is_quarantined_and_the_oth
         CHECK_STR(instance_status_name(world_instance(&w, name)->status), "Running");
     }
     world_pass(&w, 3600000);
-    CHECK_INT(world_run(&w) <= 4, 1);                      /* workers are stable; it stays where it is: nowhere */
+    CHECK_INT(world_run(&w) <= 4, 1); /* The planner only marks workers as stable. p0 remains unassigned. */
     CHECK_STR(instance_status_name(world_instance(&w, "p0")->status), "Quarantined");
     CHECK_STR(group_status_name(group_status(world_instance(&w, "p0")->group)), "partially_running");
     world_free(&w);
 }
 
-TEST(workers_that_are_killed_say_nothing_about_their_pipelines)
+TEST(crashes_without_oom_create_no_suspects)
 {
     struct world w;
     world_init(&w);
@@ -81,7 +81,7 @@ TEST(workers_that_are_killed_say_nothing_about_their_pipelines)
     world_free(&w);
 }
 
-TEST(who_ran_long_enough_begins_anew)
+TEST(oom_count_is_reset_after_running_long_enough)
 {
     static const struct { uint64_t ms; const char *status; } cases[] = { { QUARANTINE_ACQUITTED_MS - 1, "Quarantined" },
                                                                          { QUARANTINE_ACQUITTED_MS, "Running" },
@@ -100,8 +100,9 @@ TEST(who_ran_long_enough_begins_anew)
     }
 }
 
-/* On one worker all die together each time: nobody can be told apart until they are tried one by one. */
-TEST(on_a_single_worker_the_tied_ones_are_tried_one_after_the_other)
+/* On a single worker, every crash involves all pipelines. The culprit can be found only by running them one at a
+ * time. */
+TEST(suspects_on_a_single_worker_run_one_at_a_time)
 {
     struct world w;
     world_init(&w);
@@ -136,8 +137,9 @@ TEST(on_a_single_worker_the_tied_ones_are_tried_one_after_the_other)
     world_free(&w);
 }
 
-/* The second one begins at once where the first one is found: what the others saw with the first is not held against them. */
-TEST(two_culprits_one_after_the_other_are_both_found_and_nobody_else)
+/* The second culprit starts crashing right after the first is quarantined. Crashes caused by the first culprit must not
+ * count against other pipelines. */
+TEST(two_consecutive_culprits_are_quarantined_without_false_positives)
 {
     struct world w;
     world_init(&w);
@@ -159,7 +161,7 @@ TEST(two_culprits_one_after_the_other_are_both_found_and_nobody_else)
     world_free(&w);
 }
 
-TEST(a_released_pipeline_is_placed_again_and_has_its_three_deaths_anew)
+TEST(released_pipeline_is_placed_again_with_a_reset_oom_count)
 {
     struct world w;
     world_init(&w);
@@ -185,7 +187,7 @@ TEST(a_released_pipeline_is_placed_again_and_has_its_three_deaths_anew)
     world_free(&w);
 }
 
-TEST(a_new_program_comes_out_of_quarantine)
+TEST(updating_the_program_releases_a_pipeline_from_quarantine)
 {
     struct world w;
     world_init(&w);

@@ -1,5 +1,6 @@
-/* Random outages, losses, drains and updates, with workers that tell the truth; then nothing happens any more. What the state says must
- * then be so: whoever can run runs, whoever cannot says why, and the history is silent. */
+/* Injects random broker outages, worker failures, drains and updates, with accurate worker reports. After the faults
+ * end, each pipeline must run if a ready worker can reach its broker, and show an error otherwise. The history must
+ * also stop growing. */
 #include "common/base/rng.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
@@ -13,17 +14,18 @@ static const char *const ids[] = { "w1", "w2", "w3" };
 struct net {
     struct world w;
     struct rng rng;
-    bool reaches[ARRAY_COUNT(ids)];    /* the broker of `mq`, from this worker */
+    bool reaches[ARRAY_COUNT(ids)]; /* True for each worker that can reach the broker of connector `mq`. */
     uint64_t incarnation;
 };
 
 struct visit {
     struct net *net;
     const struct worker *worker;
-    uint32_t at;                       /* in ids */
+    uint32_t at; /* Index of the worker in `ids`. */
 };
 
-/* One report at a time: it may change what the worker shall run. */
+/* Applies a report if it changes the state, and returns true in that case. Reports are sent one at a time because each
+ * may change the worker's desired set. */
 static bool say(const struct visit *v, const struct instance *instance, uint64_t epoch, enum run_state state, const char *error)
 {
     struct report_view view = { .epoch = epoch, .state = state, .error = error };
@@ -108,7 +110,7 @@ static void check(struct net *net, uint64_t seed)
     }
 }
 
-TEST(whoever_can_run_runs_and_whoever_cannot_says_why_once)
+TEST(pipelines_run_if_the_broker_is_reachable_and_otherwise_report_one_error)
 {
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
         struct net net = { .reaches = { true, true, true }, .incarnation = 1 };

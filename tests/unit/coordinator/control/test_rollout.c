@@ -1,4 +1,4 @@
-/* Updates: one instance after the other, and back when one fails. */
+/* Tests rolling updates and automatic rollback. */
 #include <stdio.h>
 
 #include "tests/unit/coordinator/control/world.h"
@@ -67,7 +67,7 @@ TEST(changed_pipelines_roll_one_by_one_in_spec_order)
     world_free(&w);
 }
 
-TEST(one_failure_returns_the_group_to_its_last_good_version)
+TEST(one_failure_rolls_the_group_back_to_its_last_good_version)
 {
     struct world w;
     start(&w);
@@ -75,7 +75,8 @@ TEST(one_failure_returns_the_group_to_its_last_good_version)
                         NULL), 0);
     CHECK_INT(report(&w, "p0", RUN_RUNNING), 0);
     CHECK_INT(report(&w, "new", RUN_RUNNING), 0);
-    CHECK_STR(world_show(&w, "p1"), "p1 Running w1@1");                        /* leaves only when all is done */
+    /* A removed pipeline keeps running until the rollout completes. */
+    CHECK_STR(world_show(&w, "p1"), "p1 Running w1@1");
     CHECK(world_survives_snapshot(&w));
     CHECK_INT(report(&w, "p2", RUN_FAILED), 0);
     CHECK_STR(state_of(&w), "rolled_back");
@@ -93,11 +94,11 @@ TEST(one_failure_returns_the_group_to_its_last_good_version)
     CHECK(world_survives_snapshot(&w));
     world_settle(&w);
     CHECK_INT(world_put(&w, THREE("a3", "b", "c"), "mq"), 0);
-    CHECK_INT(group(&w)->version, 3);                                          /* 2 stays used */
+    CHECK_INT(group(&w)->version, 3); /* The number of the rolled-back version is not reused. */
     world_free(&w);
 }
 
-TEST(what_does_not_run_in_time_is_taken_back_by_whoever_leads)
+TEST(update_that_does_not_start_in_time_is_rolled_back)
 {
     struct world w;
     start(&w);
@@ -115,7 +116,7 @@ TEST(what_does_not_run_in_time_is_taken_back_by_whoever_leads)
     world_free(&w);
 }
 
-TEST(who_did_not_run_before_the_update_either_takes_nobody_back)
+TEST(pipeline_that_was_already_down_does_not_trigger_a_rollback)
 {
     struct world w;
     start(&w);
@@ -123,7 +124,7 @@ TEST(who_did_not_run_before_the_update_either_takes_nobody_back)
     for (uint32_t version = 2; version < 4; version++) {
         CHECK_INT(world_put(&w, version == 2 ? THREE("a2", "b2", "c2") : THREE("a3", "b3", "c3"), "mq"), 0);
         CHECK_INT(report(&w, "p0", RUN_RUNNING), 0);
-        CHECK_STR(world_plan(&w), "");                                         /* it may run now */
+        CHECK_STR(world_plan(&w), ""); /* The rollout waits for p1, because its new version might run. */
         CHECK_INT(world_waits(&w, "w1", "g", "p1", version, "gone", 0), 0);
         CHECK(world_survives_snapshot(&w));
         CHECK_INT(world_run(&w), 1);
@@ -145,7 +146,7 @@ TEST(an_update_during_a_rollout_supersedes_it_but_not_its_base)
     start(&w);
     CHECK_INT(world_put(&w, THREE("a2", "b2", "c"), "mq"), 0);
     CHECK_INT(report(&w, "p0", RUN_RUNNING), 0);
-    CHECK_INT(world_put(&w, THREE("a2", "b", "c3"), "mq"), 0);                 /* p1 was starting b2 and goes back to b */
+    CHECK_INT(world_put(&w, THREE("a2", "b", "c3"), "mq"), 0); /* p1 was starting program b2 and now reverts to b. */
     CHECK_INT(group(&w)->rollout.version, 3);
     CHECK(world_survives_snapshot(&w));
     CHECK_STR(source(&w, "p0"), "a2");
@@ -155,12 +156,12 @@ TEST(an_update_during_a_rollout_supersedes_it_but_not_its_base)
     CHECK_INT(report(&w, "p2", RUN_FAILED), 0);
     CHECK_INT(group(&w)->version, 1);
     CHECK_STR(source(&w, "p0"), "a");
-    CHECK_STR(world_show(&w, "p1"), "p1 Running w1@3");                        /* that is what the base wants */
+    CHECK_STR(world_show(&w, "p1"), "p1 Running w1@3"); /* p1 already runs the base program, so it is not restarted. */
     CHECK_STR(version_state_name(group(&w)->versions.items[1].state), "superseded");
     world_free(&w);
 }
 
-TEST(a_worker_that_is_lost_is_no_failure_of_the_update)
+TEST(losing_a_worker_does_not_fail_the_update)
 {
     struct world w;
     start(&w);
@@ -177,7 +178,7 @@ TEST(a_worker_that_is_lost_is_no_failure_of_the_update)
     world_free(&w);
 }
 
-TEST(users_of_a_connector_roll_like_an_update_and_return_to_its_old_content)
+TEST(connector_change_is_rolled_out_and_rolled_back_like_an_update)
 {
     struct world w;
     start(&w);
@@ -215,7 +216,7 @@ static void take_back_connector(struct world *w)
     CHECK_STR(host(w, "p0"), "b1");
 }
 
-TEST(a_connectors_old_content_is_what_a_later_update_returns_to)
+TEST(later_rollback_restores_the_connector_settings_that_last_ran)
 {
     struct world w;
     take_back_connector(&w);
@@ -233,7 +234,7 @@ TEST(a_connectors_old_content_is_what_a_later_update_returns_to)
     world_free(&w);
 }
 
-TEST(a_connector_put_again_as_it_is_stored_is_tried_again)
+TEST(resubmitting_a_rolled_back_connector_retries_the_rollout)
 {
     struct world w;
     take_back_connector(&w);

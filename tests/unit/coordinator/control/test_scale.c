@@ -1,5 +1,5 @@
-/* Large states: nothing is quadratic. The bounds are of processor time, so that they hold on a busy machine, and generous, because a
- * sanitizer build must pass too. */
+/* Runs the state machine on large states to expose quadratic behavior. The printed times are CPU times, so they are
+ * comparable on a busy machine. */
 #include <stdlib.h>
 #include <time.h>
 
@@ -25,7 +25,7 @@ static void many_workers(struct world *w, uint32_t count)
     }
 }
 
-TEST(a_worker_with_250_of_1000_pipelines_is_failed_over_in_no_time)
+TEST(failover_of_250_pipelines_takes_one_command)
 {
     struct world w;
     many_workers(&w, 4);
@@ -61,7 +61,7 @@ TEST(ten_thousand_groups_on_a_thousand_workers)
         char spec[128];
         snprintf(spec, sizeof spec, "{'name':'g%u','pipelines':[{'name':'p','source':'s'}]}", i);
         CHECK_INT(world_put(&w, spec, NULL), 0);
-        if (i % 100 == 99) world_settle(&w);             /* as clusters grow: not all of them are new at once */
+        if (i % 100 == 99) world_settle(&w); /* Start the groups in batches, as in a cluster that grows over time. */
     }
     uint64_t deploy_ms = since_ms(start_us);
     world_settle(&w);

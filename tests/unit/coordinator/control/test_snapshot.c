@@ -1,4 +1,5 @@
-/* Snapshots: random histories, applied here and there, with a restart in between, stay equal; damaged bytes are refused. */
+/* Tests that restoring a snapshot does not change the result of a random history, and that corrupt snapshots are
+ * rejected. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
@@ -87,7 +88,7 @@ static void random_step(struct world *w, struct rng *rng)
     else world_run(w);
 }
 
-/* What must hold in every state. */
+/* Checks the invariants of the control state. */
 static void check_state(const struct control *c)
 {
     uint32_t open = 0;
@@ -133,7 +134,7 @@ static void check_state(const struct control *c)
     }
 }
 
-/* The state is replaced by its own snapshot: from here on it must behave as if nothing had happened. */
+/* Simulates a restart by restoring the state from its own snapshot. Returns true if the state hash is unchanged. */
 static bool restart(struct world *w)
 {
     struct bytes_buffer snapshot = { 0 };
@@ -157,14 +158,14 @@ static uint64_t play(uint64_t seed, uint32_t steps, uint32_t restart_every)
         random_step(&w, &rng);
         check_state(w.control);
         if (restart_every != 0 && i % restart_every == 0 && !restart(&w))
-            test_fail(__FILE__, __LINE__, "seed %d: not equal after step %u", (int)seed, i);
+            test_fail(__FILE__, __LINE__, "seed %d: the restored state differs after step %u", (int)seed, i);
     }
     uint64_t hash = control_hash(w.control);
     world_free(&w);
     return hash;
 }
 
-TEST(a_state_that_is_restored_again_and_again_stays_equal)
+TEST(repeated_restores_do_not_change_the_final_state)
 {
     for (uint64_t seed = 1; seed <= TEST_MANY(20, 5); seed++) {
         uint64_t hash = play(seed, 250, 0);
@@ -183,7 +184,7 @@ static void some_state(struct world *w)
     world_run(w);
 }
 
-TEST(damaged_snapshots_are_refused_and_leave_the_state_alone)
+TEST(corrupt_snapshots_are_rejected_without_changing_the_state)
 {
     struct world w;
     struct bytes_buffer snapshot = { 0 };
@@ -205,7 +206,7 @@ TEST(damaged_snapshots_are_refused_and_leave_the_state_alone)
     world_free(&w);
 }
 
-/* Whole lines with a right hash and wrong content. */
+/* Restores `body` with a valid trailer and checksum appended, so that only its content can cause an error. */
 static int restore_text(struct world *w, const char *body)
 {
     struct text_builder text = { 0 };
@@ -219,7 +220,7 @@ static int restore_text(struct world *w, const char *body)
     return rc;
 }
 
-TEST(snapshots_that_contradict_themselves_are_refused)
+TEST(inconsistent_snapshots_are_rejected)
 {
     static const char *const bodies[] = {
         "{\"t\":\"surprise\"}\n",
@@ -249,8 +250,9 @@ TEST(snapshots_that_contradict_themselves_are_refused)
     world_free(&w);
 }
 
-/* Duplicated, late and swapped commands: two replicas that see the same log are equal whatever is in it. */
-TEST(a_log_with_repetitions_gives_equal_states)
+/* Two coordinators that apply the same log must reach the same state, even with duplicate, late or reordered
+ * commands. */
+TEST(log_with_duplicate_commands_produces_equal_states)
 {
     struct world w;
     struct bytes_buffer log[400] = { { 0 } };

@@ -1,4 +1,4 @@
-/* Group specifications: what is read, what is refused and how it is said, and the normal form. */
+/* Tests the parsing, error messages and normal form of pipeline group specifications. */
 #include "coordinator/control/spec.h"
 
 #include <stdlib.h>
@@ -57,15 +57,15 @@ TEST(the_normal_form_has_every_default_and_no_unknown_field)
     done(&r);
 }
 
-TEST(fields_that_people_misspell_are_refused_with_the_nearest)
+TEST(misspelled_fields_are_rejected_with_a_suggestion)
 {
     static const struct { const char *json, *why; } cases[] = {
         { "{'name':'g','pipelines':[{'name':'p','source':'s','replicas':2}],'routes':[],'dead_letter':{'connector':'c','topic':'t'}}", "" },
-        { "{'name':'g','piplines':[]}", "piplines is no field here (did you mean `pipelines`?)" },
-        { "{'name':'g','pipelines':[{'name':'a'},{'name':'p','replica':2}]}", "pipelines[1].replica is no field here (did you mean `replicas`?)" },
-        { "{'name':'g','routes':[{'colour':2}]}", "routes[0].colour is no field here" },
-        { "{'name':'g','dead_letter':{'topik':'t'}}", "dead_letter.topik is no field here (did you mean `topic`?)" },
-        { "{'pipelines':[1,{'state':{'disc':'off'}}]}", "pipelines[1].state.disc is no field here (did you mean `disk`?)" },
+        { "{'name':'g','piplines':[]}", "piplines is not a known field (did you mean `pipelines`?)" },
+        { "{'name':'g','pipelines':[{'name':'a'},{'name':'p','replica':2}]}", "pipelines[1].replica is not a known field (did you mean `replicas`?)" },
+        { "{'name':'g','routes':[{'colour':2}]}", "routes[0].colour is not a known field" },
+        { "{'name':'g','dead_letter':{'topik':'t'}}", "dead_letter.topik is not a known field (did you mean `topic`?)" },
+        { "{'pipelines':[1,{'state':{'disc':'off'}}]}", "pipelines[1].state.disc is not a known field (did you mean `disk`?)" },
         { "[1]", "" },
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
@@ -98,7 +98,7 @@ TEST(a_full_spec_survives_its_normal_form)
     done(&second);
 }
 
-TEST(what_a_pipeline_says_of_the_disk_is_in_the_normal_form_only_if_it_is_said)
+TEST(normal_form_includes_the_disk_mode_only_if_specified)
 {
     static const struct { const char *state, *end; int rc; } cases[] = {
         { "{'disk':'sync'}", "null,\"state\":{\"disk\":\"sync\"}}]", 0 }, { "{'disk':null}", "null}]", 0 }, { "null", "null}]", 0 },
@@ -115,7 +115,7 @@ TEST(what_a_pipeline_says_of_the_disk_is_in_the_normal_form_only_if_it_is_said)
     }
 }
 
-TEST(what_is_wrong_is_named_by_its_path)
+TEST(validation_errors_include_the_field_path)
 {
     static const struct {
         const char *json;
@@ -124,7 +124,7 @@ TEST(what_is_wrong_is_named_by_its_path)
     } cases[] = {
         {"[]", ERR_TYPE, "the specification must be an object"},
         {"{'pipelines':[]}", ERR_TYPE, "name is missing"},
-        {"{'name':7}", ERR_TYPE, "name must be text"},
+        {"{'name':7}", ERR_TYPE, "name must be a string"},
         {"{'name':'g'}", ERR_TYPE, "pipelines is missing"},
         {"{'name':'g','pipelines':{}}", ERR_TYPE, "pipelines must be a list"},
         {"{'name':'g','pipelines':[]}", ERR_INVALID, "pipelines needs at least one entry"},
@@ -137,27 +137,27 @@ TEST(what_is_wrong_is_named_by_its_path)
          "pipelines[0].name must match [A-Za-z0-9][A-Za-z0-9_.-]{0,127}"},
         {"{'name':'g','pipelines':[{'name':'p','source':'s'},{'name':'p','source':'s'}]}", ERR_INVALID,
          "pipelines[1].name is used twice in this group"},
-        {"{'name':'g','pipelines':[{'name':'p','source':'s','replicas':65}]}", ERR_TOO_BIG, "pipelines[0].replicas is over 64"},
+        {"{'name':'g','pipelines':[{'name':'p','source':'s','replicas':65}]}", ERR_TOO_BIG, "pipelines[0].replicas must be at most 64"},
         {"{'name':'g','pipelines':[{'name':'p','source':'s','replicas':1.5}]}", ERR_TYPE,
-         "pipelines[0].replicas must be an integer from 0"},
+         "pipelines[0].replicas must be a non-negative integer"},
         {"{'name':'g','pipelines':[{'name':'p','source':'s','replicas':'3'}]}", ERR_TYPE,
-         "pipelines[0].replicas must be an integer from 0"},
-        {"{'name':'g','pipelines':[{'name':'p','source':'s','replicas':-1}]}", ERR_TYPE, "pipelines[0].replicas must be an integer from 0"},
-        {"{'name':'g','pipelines':[{'name':'p','source':'s','worker_affinity':1}]}", ERR_TYPE, "pipelines[0].worker_affinity must be text"},
+         "pipelines[0].replicas must be a non-negative integer"},
+        {"{'name':'g','pipelines':[{'name':'p','source':'s','replicas':-1}]}", ERR_TYPE, "pipelines[0].replicas must be a non-negative integer"},
+        {"{'name':'g','pipelines':[{'name':'p','source':'s','worker_affinity':1}]}", ERR_TYPE, "pipelines[0].worker_affinity must be a string"},
         {"{'name':'g','pipelines':[{'name':'p','source':'s','worker_selector':['a']}]}", ERR_TYPE,
-         "pipelines[0].worker_selector must be an object of texts"},
+         "pipelines[0].worker_selector must be an object with string values"},
         {"{'name':'g','pipelines':[{'name':'p','source':'s','worker_selector':{'a':1}}]}", ERR_TYPE,
-         "pipelines[0].worker_selector must be an object of texts"},
+         "pipelines[0].worker_selector must be an object with string values"},
         {"{'name':'g','pipelines':[{'name':'p','source':'s'}],'routes':[{}]}", ERR_TYPE, "routes[0].from_pipeline is missing"},
         {"{'name':'g','pipelines':[{'name':'p','source':'s'}],'routes':[{'from_pipeline':'x','to_pipeline':'p','event_types':['A']}]}",
-         ERR_INVALID, "routes[0].from_pipeline names no pipeline of this group"},
+         ERR_INVALID, "routes[0].from_pipeline is not a pipeline in this group"},
         {"{'name':'g','pipelines':[{'name':'p','source':'s'}],'routes':[{'from_pipeline':'p','to_pipeline':'_external','event_types':['A']}"
          "]}",
-         ERR_INVALID, "routes[0].to_pipeline names no pipeline of this group"},
+         ERR_INVALID, "routes[0].to_pipeline is not a pipeline in this group"},
         {"{'name':'g','pipelines':[{'name':'p','source':'s'}],'routes':[{'from_pipeline':'p','to_pipeline':'p','event_types':[]}]}",
          ERR_INVALID, "routes[0].event_types needs at least one entry"},
         {"{'name':'g','pipelines':[{'name':'p','source':'s'}],'routes':[{'from_pipeline':'p','to_pipeline':'p','event_types':['A*B']}]}",
-         ERR_INVALID, "routes[0].event_types must be like A, A* or *"},
+         ERR_INVALID, "routes[0].event_types must contain patterns of the form Name, Prefix* or *"},
         {"{'name':'g','pipelines':[{'name':'p','source':'s'}],'dead_letter':'x'}", ERR_TYPE, "dead_letter must be an object"},
         {"{'name':'g','pipelines':[{'name':'p','source':'s'}],'dead_letter':{'connector':'c'}}", ERR_TYPE, "dead_letter.topic is missing"},
         {"{'name':'g','pipelines':[{'name':'p','source':'s'}],'dead_letter':{'connector':'c','topic':'a/#'}}", ERR_INVALID,
@@ -209,7 +209,7 @@ static int parse_with(uint32_t pipelines, uint32_t replicas, uint32_t source_byt
     return rc;
 }
 
-TEST(limits_hold_exactly)
+TEST(spec_limits_are_exact)
 {
     CHECK_INT(parse_with(LIMIT_PIPELINES_PER_GROUP_MAX, 1, 1, 0, 0), 0);
     CHECK_INT(parse_with(LIMIT_PIPELINES_PER_GROUP_MAX + 1, 1, 1, 0, 0), ERR_TOO_BIG);

@@ -1,10 +1,10 @@
-/* A second worker for what remembers something: who it is, when it takes over, and when it does not. */
+/* Tests standby placement and takeover for stateful pipelines. */
 #include <stdio.h>
 
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
-/* p0 runs on w1 and remembers something; w2 and w3 are there. */
+/* Sets up the stateful pipeline p0 on w1, and the idle workers w2 and w3. */
 static void begin_with(struct world *w, bool has_disks)
 {
     world_init(w);
@@ -21,7 +21,7 @@ static void begin(struct world *w)
     begin_with(w, false);
 }
 
-/* The same, and w2 follows at epoch 2, with everything. */
+/* Sets up the stateful pipeline p0 on w1, an in-sync standby on w2 at epoch 2, and the idle worker w3. */
 static void begin_in_sync_with(struct world *w, bool has_disks)
 {
     begin_with(w, has_disks);
@@ -41,7 +41,7 @@ static void end(struct world *w)
     world_free(w);
 }
 
-TEST(what_remembers_something_gets_a_second_worker)
+TEST(stateful_pipeline_gets_a_standby)
 {
     struct world w;
     world_init(&w);
@@ -83,7 +83,7 @@ TEST(a_standby_in_sync_takes_over_at_its_own_epoch)
     end(&w);
 }
 
-/* w1 is lost, and its pipeline, whose last epoch was 2 then, shall go to `target`. */
+/* Builds a command that marks w1 as lost and moves p0 to `target`, as if planned when p0's last epoch was 2. */
 static struct command *loss(struct world *w, const char *target)
 {
     struct command *cmd = world_command(w, COMMAND_WORKER_LOST);
@@ -95,8 +95,8 @@ static struct command *loss(struct world *w, const char *target)
     return cmd;
 }
 
-/* The plan was made before the log said that it is in sync, or the worker could name nobody. */
-TEST(it_does_so_whatever_the_plan_says)
+/* The failover plan may predate the in-sync report, or may contain no target at all. */
+TEST(in_sync_standby_takes_over_regardless_of_the_planned_target)
 {
     struct world w;
     begin(&w);
@@ -112,7 +112,7 @@ TEST(it_does_so_whatever_the_plan_says)
     end(&w);
 }
 
-TEST(one_that_has_not_everything_does_not)
+TEST(standby_that_is_not_in_sync_does_not_take_over)
 {
     struct world w;
     begin(&w);
@@ -124,23 +124,24 @@ TEST(one_that_has_not_everything_does_not)
     end(&w);
 }
 
-/* Only the log says which came first. */
-TEST(after_its_end_was_noted_it_is_none_any_more)
+/* The order of the log entries decides whether the standby or the primary failed first. */
+TEST(standby_reported_as_lost_does_not_take_over)
 {
     struct world w;
     begin_in_sync(&w);
     CHECK_INT(world_says(&w, "p0", 0, 2), 0);
     CHECK_STR(world_events(&w), "standby_failed");
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
-    CHECK_INT(control_worker(w.control, "w1")->desired_index, w.index);        /* it goes on alone */
-    CHECK_INT(world_says(&w, "p0", 2, 0), 0);                                   /* an old word */
+    /* The primary is notified to continue without a standby. */
+    CHECK_INT(control_worker(w.control, "w1")->desired_index, w.index);
+    CHECK_INT(world_says(&w, "p0", 2, 0), 0); /* This in-sync report is stale. */
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
     CHECK_INT(world_lose(&w, "w1"), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Failed w1@1");
     end(&w);
 }
 
-TEST(after_its_promotion_its_end_is_no_news)
+TEST(standby_loss_report_after_a_takeover_is_ignored)
 {
     struct world w;
     begin_in_sync(&w);
@@ -151,7 +152,7 @@ TEST(after_its_promotion_its_end_is_no_news)
     end(&w);
 }
 
-TEST(a_pipeline_that_fails_or_whose_worker_restarts_goes_on_at_its_standby)
+TEST(standby_takes_over_when_the_primary_fails_or_restarts)
 {
     struct world w;
     begin_in_sync(&w);
@@ -166,7 +167,7 @@ TEST(a_pipeline_that_fails_or_whose_worker_restarts_goes_on_at_its_standby)
     end(&w);
 }
 
-TEST(without_its_worker_it_ends_and_another_one_begins)
+TEST(standby_is_removed_when_its_worker_is_lost_drained_or_restarted)
 {
     struct world w;
     begin_in_sync(&w);
@@ -186,8 +187,8 @@ TEST(without_its_worker_it_ends_and_another_one_begins)
     end(&w);
 }
 
-/* Whoever is told lost first, the pipeline ends up with the third. */
-TEST(both_lost_at_once_are_one_failover)
+/* The pipeline moves to the third worker, regardless of which loss is applied first. */
+TEST(losing_primary_and_standby_together_causes_one_failover)
 {
     static const char *const ids[][2] = { { "w1", "w2" }, { "w2", "w1" } };
     for (size_t i = 0; i < ARRAY_COUNT(ids); i++) {
@@ -208,7 +209,7 @@ TEST(both_lost_at_once_are_one_failover)
     }
 }
 
-TEST(after_a_failure_another_worker_goes_first_and_pauses_grow)
+TEST(failed_standby_is_retried_on_another_worker_with_backoff)
 {
     struct world w;
     begin(&w);
@@ -219,7 +220,7 @@ TEST(after_a_failure_another_worker_goes_first_and_pauses_grow)
     CHECK_STR(world_plan(&w), "ASSIGNED p0@3>w3 standby\n");
     CHECK_INT(world_run(&w), 1);
     CHECK_INT(world_report(&w, "w3", "g", "p0", 3, RUN_FAILED), 0);
-    CHECK_STR(world_events(&w), "");                                            /* the same trouble */
+    CHECK_STR(world_events(&w), ""); /* A repeated error adds no history event. */
     CHECK_STR(world_plan(&w), "");
     world_pass(&w, 1000);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@4>w2 standby\n");
@@ -232,8 +233,9 @@ TEST(after_a_failure_another_worker_goes_first_and_pauses_grow)
     end(&w);
 }
 
-/* It needs as much memory as what it follows: those who run beside it are not to be blamed for that (quarantine.c). */
-TEST(after_a_death_out_of_memory_the_next_one_takes_its_time)
+/* A standby needs as much memory as its primary. Replacing it at once could crash more workers and get their pipelines
+ * quarantined by mistake (see quarantine.c). */
+TEST(standby_replacement_is_delayed_after_an_oom_crash)
 {
     struct world w;
     begin_in_sync(&w);
@@ -248,7 +250,7 @@ TEST(after_a_death_out_of_memory_the_next_one_takes_its_time)
     end(&w);
 }
 
-TEST(workers_that_die_one_after_the_other_leave_it_without_one_for_a_second_at_most)
+TEST(lost_in_sync_standby_is_always_replaced_within_a_second)
 {
     struct world w;
     begin(&w);
@@ -261,7 +263,7 @@ TEST(workers_that_die_one_after_the_other_leave_it_without_one_for_a_second_at_m
     end(&w);
 }
 
-TEST(a_copy_that_takes_too_long_is_given_up)
+TEST(standby_that_does_not_sync_in_time_is_replaced)
 {
     struct world w;
     begin(&w);
@@ -284,7 +286,7 @@ static void begin_updating(struct world *w)
     CHECK(strcmp(instance_program_at(world_instance(w, "p0"), 2).pipeline->source, "t") != 0);
 }
 
-TEST(it_goes_on_with_what_ran_before_an_update_that_waits)
+TEST(standby_takes_over_with_the_previous_program_during_a_waiting_update)
 {
     struct world w;
     begin_updating(&w);
@@ -298,7 +300,7 @@ TEST(it_goes_on_with_what_ran_before_an_update_that_waits)
     end(&w);
 }
 
-TEST(an_update_that_waits_is_tried_elsewhere_only_towards_the_end_of_its_time)
+TEST(waiting_update_with_a_standby_probes_another_worker_only_near_its_timeout)
 {
     struct world w;
     begin_updating(&w);
@@ -309,7 +311,7 @@ TEST(an_update_that_waits_is_tried_elsewhere_only_towards_the_end_of_its_time)
     end(&w);
 }
 
-TEST(an_update_that_is_ready_ends_it)
+TEST(completed_update_removes_the_old_standby)
 {
     struct world w;
     begin_updating(&w);
@@ -319,7 +321,7 @@ TEST(an_update_that_is_ready_ends_it)
     end(&w);
 }
 
-TEST(who_has_had_its_turn_in_an_update_gets_one_while_the_others_have_not)
+TEST(updated_pipeline_gets_a_standby_before_the_rollout_ends)
 {
     struct world w;
     world_init(&w);
@@ -334,7 +336,7 @@ TEST(who_has_had_its_turn_in_an_update_gets_one_while_the_others_have_not)
     end(&w);
 }
 
-TEST(a_drain_switches_to_it)
+TEST(drain_moves_the_pipeline_to_its_standby)
 {
     struct world w;
     begin_in_sync(&w);
@@ -345,8 +347,9 @@ TEST(a_drain_switches_to_it)
     end(&w);
 }
 
-/* Both have everything until the source says that it has stopped, and the target from then on. */
-TEST(a_planned_move_to_it_is_a_switch)
+/* Both workers have the full state until the source reports that it has stopped. After that, the target is the state
+ * holder. */
+TEST(planned_move_to_the_standby_is_a_switchover)
 {
     struct world w;
     begin_in_sync(&w);
@@ -355,7 +358,8 @@ TEST(a_planned_move_to_it_is_a_switch)
     CHECK_STR(world_plan(&w), "ASSIGNED p0@3>w2 drain\n");
     CHECK_INT(world_run(&w), 1);
     CHECK(instance->target_follows && instance_is_target_held(instance));
-    CHECK_INT(instance_desired_epoch(instance, control_worker(w.control, "w1")), 0);        /* it is told to stop at once */
+    /* The source's assignment is revoked immediately. */
+    CHECK_INT(instance_desired_epoch(instance, control_worker(w.control, "w1")), 0);
     CHECK_STR(instance->ran_on, "w1");
     CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STOPPED), 0);
     CHECK(!instance_is_target_held(instance));
@@ -364,14 +368,14 @@ TEST(a_planned_move_to_it_is_a_switch)
     CHECK_INT(world_report(&w, "w2", "g", "p0", 2, RUN_RUNNING), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w2@2");
     end(&w);
-    begin_in_sync(&w);                                      /* the target dies before that: the source goes on from what it knows */
+    begin_in_sync(&w); /* If the target fails before the source stops, the source restarts with its own state. */
     CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
     CHECK_INT(world_run(&w), 1);
     CHECK_INT(world_lose(&w, "w2"), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3");
     CHECK_STR(world_instance(&w, "p0")->ran_on, "w1");
     end(&w);
-    begin_in_sync(&w);                                      /* the source does, and the plan for that is older than the move */
+    begin_in_sync(&w); /* The source fails, and its failover was planned before the move started. */
     struct command *cmd = loss(&w, "w2");
     CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
     CHECK_INT(world_run(&w), 1);
@@ -379,7 +383,7 @@ TEST(a_planned_move_to_it_is_a_switch)
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
     CHECK(!instance_is_target_held(world_instance(&w, "p0")));
     end(&w);
-    begin_in_sync(&w);                                      /* the same without a plan */
+    begin_in_sync(&w); /* The source fails, and the loss command contains no moves. */
     CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
     CHECK_INT(world_run(&w), 1);
     CHECK_INT(world_lose(&w, "w1"), 0);
@@ -388,7 +392,7 @@ TEST(a_planned_move_to_it_is_a_switch)
     end(&w);
 }
 
-/* w1 is given up, but had gone on behind its fence. */
+/* Sets up a failed takeover. w1 is declared lost, but it had already fenced its standby and continued alone. */
 static void begin_stale(struct world *w)
 {
     begin_in_sync(w);
@@ -402,7 +406,7 @@ static void begin_stale(struct world *w)
     CHECK_STR(world_show(w, "p0"), "p0 Failed -@1");
 }
 
-TEST(from_a_stale_standby_it_returns_to_who_ran_it)
+TEST(pipeline_returns_to_the_previous_primary_if_the_standby_was_stale)
 {
     struct world w;
     begin_stale(&w);
@@ -412,7 +416,7 @@ TEST(from_a_stale_standby_it_returns_to_who_ran_it)
     end(&w);
 }
 
-TEST(who_ran_it_before_a_stale_standby_is_waited_for_so_long_and_no_longer)
+TEST(wait_for_the_previous_primary_of_a_stale_standby_times_out)
 {
     struct world w;
     begin_stale(&w);
@@ -423,12 +427,13 @@ TEST(who_ran_it_before_a_stale_standby_is_waited_for_so_long_and_no_longer)
     (void)world_run(&w);
     const struct instance *instance = world_instance(&w, "p0");
     CHECK_INT(instance->status, INSTANCE_DEPLOYING);
-    CHECK(instance->has_state && instance->ran_epoch == 1);         /* so whoever runs it says that this is lost */
+    /* The state is still recorded, so the new worker will report its loss. */
+    CHECK(instance->has_state && instance->ran_epoch == 1);
     end(&w);
 }
 
-/* It was asked for while the worker still lived, and comes into the log behind its death. */
-TEST(a_planned_move_does_not_disturb_a_standby_that_takes_over)
+/* The move was planned while the primary was alive, but is committed after the primary's loss. */
+TEST(late_move_does_not_interrupt_a_takeover)
 {
     static const enum move_reason reasons[] = { MOVE_MANUAL, MOVE_DRAIN, MOVE_REBALANCE, MOVE_FAILOVER, MOVE_CONNECTOR_FAILURE };
     for (size_t i = 0; i < 2 * ARRAY_COUNT(reasons); i++) {
@@ -447,8 +452,8 @@ TEST(a_planned_move_does_not_disturb_a_standby_that_takes_over)
     }
 }
 
-/* Its target has nothing of it yet, and there is no standby. */
-TEST(a_move_to_another_worker_is_given_up_for_the_disk_of_one_that_died)
+/* The target has not received the state and there is no standby, so the source's disk has the only copy. */
+TEST(move_is_aborted_to_wait_for_the_disk_state_of_a_lost_source)
 {
     struct world w;
     begin_with(&w, true);
@@ -460,14 +465,15 @@ TEST(a_move_to_another_worker_is_given_up_for_the_disk_of_one_that_died)
     CHECK_INT(world_join(&w, "w1", 2), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3");
     end(&w);
-    begin_in_sync_with(&w, true);                           /* it is back before anybody has noticed */
+    begin_in_sync_with(&w, true); /* The source restarts before its loss is detected. */
     CHECK_INT(world_move(&w, world_instance(&w, "p0"), "w3"), 0);
     CHECK_INT(world_join(&w, "w1", 2), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@4");
     end(&w);
 }
 
-/* p0 moves to w3; with `is_prepared` w1 is told to stop for that. */
+/* Starts moving p0 from w1 to w3 while its standby is on w2. With `is_prepared`, the move advances until w1 is asked to
+ * stop. */
 static void begin_moving_past_it(struct world *w, bool is_prepared)
 {
     begin_in_sync(w);
@@ -478,7 +484,7 @@ static void begin_moving_past_it(struct world *w, bool is_prepared)
     CHECK_INT(instance_desired_epoch(world_instance(w, "p0"), control_worker(w->control, "w1")), !is_prepared);
 }
 
-TEST(it_stays_while_the_pipeline_moves_to_a_third_worker)
+TEST(standby_is_kept_during_a_move_to_a_third_worker)
 {
     struct world w;
     begin_moving_past_it(&w, true);
@@ -488,7 +494,7 @@ TEST(it_stays_while_the_pipeline_moves_to_a_third_worker)
     CHECK_INT(world_report(&w, "w3", "g", "p0", 3, RUN_RUNNING), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w3@3");
     end(&w);
-    for (int i = 0; i < 2; i++) {                           /* the target dies, or fails: all is as before */
+    for (int i = 0; i < 2; i++) { /* If the target is lost or fails, the primary and the standby are unchanged. */
         begin_moving_past_it(&w, false);
         if (i == 0) CHECK_INT(world_lose(&w, "w3"), 0);
         else CHECK_INT(world_report(&w, "w3", "g", "p0", 3, RUN_FAILED), 0);
@@ -497,7 +503,7 @@ TEST(it_stays_while_the_pipeline_moves_to_a_third_worker)
     }
 }
 
-TEST(it_is_next_if_the_source_of_such_a_move_dies)
+TEST(standby_takes_over_if_the_source_of_a_move_is_lost)
 {
     struct world w;
     for (int is_prepared = 0; is_prepared < 2; is_prepared++) {
@@ -516,8 +522,9 @@ TEST(it_is_next_if_the_source_of_such_a_move_dies)
     }
 }
 
-/* Only the target knows whether it has got everything before the source died. If not, it has published nothing. */
-TEST(it_is_next_if_the_target_of_such_a_move_did_not_get_what_the_source_had)
+/* Only the target can determine whether it received the full state before the source failed. If it did not, it has
+ * published nothing, so the standby is still current. */
+TEST(standby_takes_over_if_the_move_target_did_not_receive_the_state)
 {
     struct world w;
     begin_moving_past_it(&w, true);
@@ -528,7 +535,7 @@ TEST(it_is_next_if_the_target_of_such_a_move_did_not_get_what_the_source_had)
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
     CHECK_INT(world_instance(&w, "p0")->states_lost, 0);
     end(&w);
-    begin_moving_past_it(&w, true);                         /* it may have run: what the standby knows may be old */
+    begin_moving_past_it(&w, true); /* A lost target may already have run, so the standby may be stale. */
     CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STOPPED), 0);
     CHECK_INT(world_lose(&w, "w3"), 0);
     CHECK(world_instance(&w, "p0")->standby.worker == NULL);
@@ -536,7 +543,7 @@ TEST(it_is_next_if_the_target_of_such_a_move_did_not_get_what_the_source_had)
     end(&w);
 }
 
-TEST(it_is_in_another_zone_if_there_is_one)
+TEST(standby_prefers_a_different_zone)
 {
     struct world w;
     world_init(&w);
@@ -551,7 +558,7 @@ TEST(it_is_in_another_zone_if_there_is_one)
     end(&w);
 }
 
-TEST(few_are_copied_at_a_time)
+TEST(concurrent_standby_syncs_are_limited)
 {
     struct world w;
     char name[8];
@@ -571,7 +578,7 @@ TEST(few_are_copied_at_a_time)
     end(&w);
 }
 
-TEST(it_makes_room_for_what_is_to_run)
+TEST(standby_is_evicted_to_free_capacity_for_a_pipeline)
 {
     struct world w;
     world_init(&w);
@@ -584,13 +591,14 @@ TEST(it_makes_room_for_what_is_to_run)
     CHECK_STR(group_instance(control_group(w.control, "h"), "q")->current.worker->id, "w2");
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
     CHECK_STR(world_plan(&w), "");
-    CHECK_STR(instance_standby_obstacle(w.control, world_instance(&w, "p0")), "its worker had no room for it any more");
+    CHECK_STR(instance_standby_obstacle(w.control, world_instance(&w, "p0")), "the standby was evicted because its worker is full");
     end(&w);
 }
 
-/* ---- disks ---- */
+/* ---- State on disk ---- */
 
-/* Both are lost in one plan. w2 was to run it last, and may have. */
+/* Loses the primary w1 and the standby w2 in one plan. w2 was assigned last and may have run, so it is the state
+ * holder. */
 static void lose_both(struct world *w)
 {
     begin_in_sync_with(w, true);
@@ -599,7 +607,7 @@ static void lose_both(struct world *w)
     CHECK_STR(world_plan(w), "WORKER_LOST w1 closed p0@3>w2 failover\nWORKER_LOST w2 closed\n");
     (void)world_run(w);
     CHECK_STR(world_show(w, "p0"), "p0 Failed -@1");
-    CHECK_STR(instance_error(world_instance(w, "p0")), "it waits for a lost worker, which has what it remembers on its disk");
+    CHECK_STR(instance_error(world_instance(w, "p0")), "waiting for the lost worker that has the pipeline's state on disk");
     CHECK_STR(world_plan(w), "");
 }
 
@@ -607,7 +615,7 @@ TEST(a_pipeline_waits_for_the_worker_that_has_its_state_on_disk)
 {
     struct world w;
     lose_both(&w);
-    CHECK_INT(world_join(&w, "w1", 2), 0);               /* this one's is older */
+    CHECK_INT(world_join(&w, "w1", 2), 0); /* The state on w1's disk is older than the state on w2's. */
     CHECK_STR(world_plan(&w), "");
     CHECK_INT(world_join(&w, "w2", 2), 0);
     CHECK_INT(world_run(&w), 1);
@@ -617,7 +625,7 @@ TEST(a_pipeline_waits_for_the_worker_that_has_its_state_on_disk)
     end(&w);
 }
 
-TEST(it_does_not_wait_for_ever_nor_for_who_has_no_disk)
+TEST(wait_for_state_times_out_and_is_skipped_for_diskless_workers)
 {
     struct world w;
     lose_both(&w);
@@ -653,7 +661,7 @@ TEST(cluster_downtime_does_not_count_as_waiting_for_state)
     }
 }
 
-TEST(a_declined_pipeline_returns_to_its_keeper_or_starts_empty_after_the_wait)
+TEST(declined_pipeline_returns_to_its_state_holder_or_starts_empty_after_the_wait)
 {
     for (int returns = 0; returns < 2; returns++) {
         struct world w;
@@ -680,7 +688,7 @@ TEST(a_declined_pipeline_returns_to_its_keeper_or_starts_empty_after_the_wait)
     }
 }
 
-TEST(an_unsteady_worker_gets_back_what_only_its_disk_has)
+TEST(flapping_worker_keeps_a_pipeline_whose_state_is_only_on_its_disk)
 {
     struct world w;
     begin_with(&w, true);
@@ -697,8 +705,8 @@ TEST(an_unsteady_worker_gets_back_what_only_its_disk_has)
     end(&w);
 }
 
-/* The one that ran before is back first, as a new process, while the one that was to take over is not known to be lost yet. */
-TEST(who_comes_back_before_the_loss_of_the_next_one_is_noted_does_not_get_it)
+/* The previous primary restarts before the loss of the promoted standby is detected. */
+TEST(restarted_primary_does_not_reclaim_the_pipeline_from_a_lost_promoted_standby)
 {
     struct world w;
     begin_in_sync_with(&w, true);
@@ -714,12 +722,13 @@ TEST(who_comes_back_before_the_loss_of_the_next_one_is_noted_does_not_get_it)
     end(&w);
 }
 
-TEST(a_silent_worker_leaves_to_its_standby_what_lives_twice_and_keeps_the_rest)
+TEST(in_sync_standby_takes_over_from_a_silent_worker)
 {
     struct world w;
     begin(&w);
     CHECK_INT(world_run(&w), 1);
-    CHECK_INT(world_silent(&w, "w1"), ERR_STALE);                /* the copy is not whole: it would begin anew */
+    /* The standby is not in sync yet, so a takeover would reset the state. */
+    CHECK_INT(world_silent(&w, "w1"), ERR_STALE);
     CHECK_INT(world_says(&w, "p0", 2, 0), 0);
     CHECK_INT(world_silent(&w, "w3"), ERR_STALE);
     CHECK_INT(world_silent(&w, "w1"), 0);
@@ -733,7 +742,7 @@ TEST(a_silent_worker_leaves_to_its_standby_what_lives_twice_and_keeps_the_rest)
     end(&w);
 }
 
-TEST(a_silent_standby_is_none_any_more)
+TEST(silent_standby_is_replaced)
 {
     struct world w;
     begin_in_sync(&w);
@@ -744,8 +753,8 @@ TEST(a_silent_standby_is_none_any_more)
     end(&w);
 }
 
-/* The network of a worker fails: first its broker connection, later that to its coordinator. */
-TEST(it_stays_while_a_third_worker_is_tried_for_a_connector)
+/* The primary's network fails. Its broker connection breaks first, and its coordinator connection later. */
+TEST(standby_is_kept_while_a_third_worker_is_probed)
 {
     struct world w;
     begin_in_sync(&w);
@@ -759,7 +768,7 @@ TEST(it_stays_while_a_third_worker_is_tried_for_a_connector)
     end(&w);
 }
 
-TEST(its_own_worker_is_tried_for_a_connector_only_after_a_while)
+TEST(standby_worker_is_probed_only_after_a_delay)
 {
     struct world w;
     begin_in_sync(&w);

@@ -1,10 +1,11 @@
-/* A pipeline whose broker is away: what is shown, that nothing is moved for it, and what is moved when only its worker is cut off. */
+/* Tests pipelines that cannot reach their broker. They stay in place during a broker outage, and move if the broker is
+ * unreachable only from their worker. */
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
 #define FOUR "{'name':'g','pipelines':[{'name':'p0','source':'s'},{'name':'p1','source':'s'},{'name':'p2','source':'s'},{'name':'p3','source':'s'}]}"
 
-/* p0 and p2 run on w1, p1 and p3 on w2; all of them use mq. */
+/* Sets up p0 and p2 on w1, and p1 and p3 on w2. All four pipelines use the connector mq. */
 static void four_run(struct world *w)
 {
     world_init(w);
@@ -20,7 +21,7 @@ static const char *error_of(struct world *w, const char *name)
     return error == NULL ? "none" : error;
 }
 
-TEST(who_waits_for_its_broker_does_not_run_and_says_why)
+TEST(pipeline_waiting_for_its_broker_is_deploying_with_an_error)
 {
     struct world w;
     four_run(&w);
@@ -44,7 +45,7 @@ TEST(who_waits_for_its_broker_does_not_run_and_says_why)
     world_free(&w);
 }
 
-TEST(a_cause_is_shown_while_deploying_too)
+TEST(connection_error_is_shown_during_the_first_deployment)
 {
     struct world w;
     world_init(&w);
@@ -75,7 +76,7 @@ TEST(late_reports_of_one_process_do_not_undo_newer_ones)
     world_free(&w);
 }
 
-TEST(what_a_worker_waits_for_survives_a_snapshot)
+TEST(waiting_state_survives_a_snapshot)
 {
     struct world w;
     four_run(&w);
@@ -94,7 +95,7 @@ TEST(what_a_worker_waits_for_survives_a_snapshot)
     world_free(&w);
 }
 
-/* ---- a broker that is away for all ---- */
+/* ---- The broker is unreachable from all workers ---- */
 
 static void all_wait(struct world *w, uint64_t seq)
 {
@@ -103,7 +104,7 @@ static void all_wait(struct world *w, uint64_t seq)
         INVARIANT(world_waits(w, world_instance(w, names[i])->current.worker->id, "g", names[i], 1, "gone", seq) == 0);
 }
 
-TEST(nothing_is_moved_when_the_broker_is_away_for_all_nor_when_it_returns)
+TEST(broker_outage_and_recovery_move_no_pipelines)
 {
     struct world w;
     four_run(&w);
@@ -112,19 +113,20 @@ TEST(nothing_is_moved_when_the_broker_is_away_for_all_nor_when_it_returns)
         CHECK_STR(world_plan(&w), "");
         world_pass(&w, 1000);
     }
-    CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_RUNNING), 0);      /* the first attempt that succeeds */
+    CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_RUNNING), 0); /* p0 is the first pipeline to reconnect. */
     for (uint32_t ms = 0; ms < 2000; ms += 500) {
         CHECK_STR(world_plan(&w), "");
         world_pass(&w, 500);
     }
-    CHECK_STR(world_plan(&w), "ASSIGNED p1@2>w1 connector_failure\n");       /* w2 has had its time */
+    CHECK_STR(world_plan(&w), "ASSIGNED p1@2>w1 connector_failure\n"); /* w2 has not reconnected within 2 seconds. */
     CHECK_INT(world_report(&w, "w2", "g", "p1", 1, RUN_RUNNING), 0);
     world_pass(&w, 60000);
-    CHECK_STR(world_plan(&w), "");                                           /* both workers reach it, the others have a trouble of their own */
+    /* Both workers reach the broker, so moving the remaining pipelines would not help. */
+    CHECK_STR(world_plan(&w), "");
     world_free(&w);
 }
 
-TEST(a_pipeline_that_waits_since_its_deployment_is_not_sent_around)
+TEST(pipelines_deployed_during_a_broker_outage_are_not_moved)
 {
     struct world w;
     world_init(&w);
@@ -136,9 +138,9 @@ TEST(a_pipeline_that_waits_since_its_deployment_is_not_sent_around)
     world_free(&w);
 }
 
-/* ---- a worker that is cut off ---- */
+/* ---- The broker is unreachable from one worker ---- */
 
-/* 299 ms ago. */
+/* Disconnects w1 from the broker and advances time to 1 ms before the planner starts a probe. */
 static void w1_is_cut_off(struct world *w)
 {
     four_run(w);
@@ -154,7 +156,7 @@ static void hand_over(struct world *w, const char *name, const char *from, const
     INVARIANT(world_report(w, to, "g", name, epoch, RUN_RUNNING) == 0);
 }
 
-TEST(one_pipeline_of_a_cut_off_worker_goes_first_and_the_others_follow)
+TEST(one_pipeline_probes_another_worker_before_the_rest_move)
 {
     struct world w;
     w1_is_cut_off(&w);
@@ -162,7 +164,8 @@ TEST(one_pipeline_of_a_cut_off_worker_goes_first_and_the_others_follow)
     world_pass(&w, 1);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@2>w2 connector_failure\n");
     CHECK_INT(world_run(&w), 1);
-    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@1>w2@2");               /* it waits, and moves only if that helps */
+    /* The move completes only if w2 can reach the broker. */
+    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@1>w2@2");
     CHECK_STR(world_events(&w), "");
     CHECK(instance_is_target_held(world_instance(&w, "p0")) && instance_must_reach(world_instance(&w, "p0")));
     CHECK_STR(error_of(&w, "p0"), "gone");
@@ -176,14 +179,14 @@ TEST(one_pipeline_of_a_cut_off_worker_goes_first_and_the_others_follow)
     world_free(&w);
 }
 
-/* The network told p2 half a second later than p0. */
-TEST(who_follows_one_that_has_left_the_worker_and_runs_does_not_wait_once_more)
+/* p2 detects the disconnection half a second after p0. */
+TEST(remaining_pipelines_move_immediately_after_a_successful_probe)
 {
     struct world w;
     four_run(&w);
     CHECK_INT(world_waits(&w, "w1", "g", "p0", 1, "gone", 1), 0);
     world_pass(&w, 500);
-    CHECK_STR(world_plan(&w), "");                           /* p2 reaches the broker, it seems */
+    CHECK_STR(world_plan(&w), ""); /* p2 still appears to be connected from w1. */
     CHECK_INT(world_waits(&w, "w1", "g", "p2", 1, "gone", 2), 0);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@2>w2 connector_failure\n");
     CHECK_INT(world_run(&w), 1);
@@ -194,7 +197,7 @@ TEST(who_follows_one_that_has_left_the_worker_and_runs_does_not_wait_once_more)
     world_free(&w);
 }
 
-TEST(who_has_waited_longest_goes_first)
+TEST(longest_waiting_pipeline_is_the_probe)
 {
     struct world w;
     four_run(&w);
@@ -205,13 +208,13 @@ TEST(who_has_waited_longest_goes_first)
     world_free(&w);
 }
 
-TEST(who_begins_to_run_elsewhere_for_another_reason_is_not_followed_at_once)
+TEST(unrelated_start_on_another_worker_does_not_skip_the_move_delay)
 {
     struct world w;
     four_run(&w);
     CHECK_INT(world_waits(&w, "w1", "g", "p0", 1, "gone", 1), 0);
     CHECK_INT(world_waits(&w, "w1", "g", "p2", 1, "gone", 2), 0);
-    CHECK_INT(world_join(&w, "w2", 2), 0);                   /* p1 and p3 begin anew in place, and run at once */
+    CHECK_INT(world_join(&w, "w2", 2), 0); /* w2 restarts, and its pipelines p1 and p3 connect immediately. */
     CHECK_INT(world_report(&w, "w2", "g", "p1", 2, RUN_RUNNING), 0);
     CHECK_INT(world_report(&w, "w2", "g", "p3", 2, RUN_RUNNING), 0);
     world_pass(&w, 50);
@@ -221,7 +224,7 @@ TEST(who_begins_to_run_elsewhere_for_another_reason_is_not_followed_at_once)
     world_free(&w);
 }
 
-TEST(a_target_that_does_not_reach_it_either_stops_nothing_and_is_tried_ever_more_rarely)
+TEST(failed_probe_leaves_the_source_assigned_and_is_retried_with_backoff)
 {
     static const uint64_t pauses_ms[] = { 1000, 2000, 4000, 8000, 16000, 30000, 30000 };
     struct world w;
@@ -234,7 +237,7 @@ TEST(a_target_that_does_not_reach_it_either_stops_nothing_and_is_tried_ever_more
         CHECK_STR(world_events(&w), "");
         CHECK_STR(world_plan(&w), "MIGRATION_FINISHED\n");
         CHECK_INT(world_run(&w), 1);
-        CHECK_STR(world_events(&w), "");                                     /* one event an outage, however often it is tried */
+        CHECK_STR(world_events(&w), ""); /* An outage adds one history event, regardless of the number of probes. */
         CHECK_INT((int64_t)w.control->migrations.count, 0);
         CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@1");
         CHECK_STR(error_of(&w, "p0"), "gone");
@@ -248,8 +251,9 @@ TEST(a_target_that_does_not_reach_it_either_stops_nothing_and_is_tried_ever_more
     world_free(&w);
 }
 
-/* It opens a TCP connection, so it says that it is prepared; then TLS or the broker's CONNACK says no. */
-TEST(a_trial_that_gets_no_further_than_tcp_goes_back)
+/* The target reports that it is prepared once TCP connects. The TLS handshake or the MQTT connection can still fail
+ * after that. */
+TEST(probe_that_fails_after_tcp_connect_returns_to_the_source)
 {
     struct world w;
     w1_is_cut_off(&w);
@@ -263,12 +267,13 @@ TEST(a_trial_that_gets_no_further_than_tcp_goes_back)
     world_pass(&w, 300);
     CHECK_STR(world_plan(&w), "MIGRATION_FINISHED\n");
     CHECK_INT(world_run(&w), 1);
-    CHECK_STR(world_events(&w), "migration_started migration_failed");       /* it stood still for that; told once an outage */
+    /* This probe stopped the pipeline, so the history records it (once per outage). */
+    CHECK_STR(world_events(&w), "migration_started migration_failed");
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3");
     CHECK_INT(w.control->migrations_open, 0);
     CHECK_STR(error_of(&w, "p0"), "gone");
     world_pass(&w, 999);
-    CHECK_STR(world_plan(&w), "");                                           /* tried ever more rarely, for all that wait */
+    CHECK_STR(world_plan(&w), ""); /* The backoff applies to all waiting pipelines. */
     world_pass(&w, 1);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@4>w2 connector_failure\n");
     CHECK_INT(world_report(&w, "w1", "g", "p0", 3, RUN_RUNNING), 0);
@@ -276,7 +281,7 @@ TEST(a_trial_that_gets_no_further_than_tcp_goes_back)
     world_free(&w);
 }
 
-TEST(an_idle_worker_is_tried_too)
+TEST(idle_worker_is_also_probed)
 {
     struct world w;
     world_init(&w);
@@ -293,7 +298,7 @@ TEST(an_idle_worker_is_tried_too)
     world_free(&w);
 }
 
-TEST(who_had_to_wait_after_its_assignment_proves_nothing)
+TEST(slow_probe_does_not_prove_that_the_broker_is_reachable)
 {
     struct world w;
     w1_is_cut_off(&w);
@@ -306,7 +311,7 @@ TEST(who_had_to_wait_after_its_assignment_proves_nothing)
     world_free(&w);
 }
 
-TEST(a_worker_that_was_left_is_the_last_choice_for_a_while_of_those_who_need_the_same)
+TEST(placement_temporarily_avoids_a_worker_that_could_not_reach_the_connector)
 {
     struct world w;
     w1_is_cut_off(&w);
@@ -340,25 +345,25 @@ static void check_reason(struct world *w, const char *connector, const char *wor
     spec_free(spec);
 }
 
-TEST(the_reason_of_a_placement_is_what_decided)
+TEST(placement_reason_names_the_deciding_rule)
 {
     struct world w;
     w1_is_cut_off(&w);
     world_pass(&w, 1);
     CHECK_INT(world_run(&w), 1);
     hand_over(&w, "p0", "w1", "w2", 2);
-    check_reason(&w, "mq", "w2", "w1 has less to do, but connector mq was not reached from there lately");
+    check_reason(&w, "mq", "w2", "w1 is less loaded, but recently failed to reach connector mq");
     check_reason(&w, "another", "w1", "least loaded of 2 eligible");
     CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
     check_reason(&w, "mq", "w2", "least loaded of 1 eligible");
     CHECK_INT(world_drain(&w, "w2", WORKER_REASON_DRAIN, 0), 0);
-    check_reason(&w, "mq", "-", "no worker can take it");
+    check_reason(&w, "mq", "-", "no worker is eligible");
     world_free(&w);
 }
 
 static const char *const four_workers[] = { "w1", "w2", "w3", "w4" };
 
-/* b uses mq, whose broker is down; it was tried on every worker. */
+/* Sets up pipeline b, whose broker (connector mq) is down and has been probed from every worker. */
 static void one_finds_no_broker(struct world *w)
 {
     world_init(w);
@@ -375,18 +380,19 @@ static void one_finds_no_broker(struct world *w)
     }
 }
 
-TEST(one_broker_that_is_down_does_not_end_the_balance_of_all_others)
+TEST(outage_of_one_broker_does_not_unbalance_placement)
 {
     struct world w;
     one_finds_no_broker(&w);
     for (uint32_t i = 1; i < ARRAY_COUNT(four_workers); i++) CHECK_INT(control_worker(w.control, four_workers[i])->unreached.count, 1);
     CHECK_INT(world_put(&w, "{'name':'h','pipelines':[{'name':'p','source':'s','replicas':7}]}", "plant"), 0);
-    CHECK_INT(world_put(&w, "{'name':'i','pipelines':[{'name':'p','source':'s','replicas':4}]}", "mq"), 0);       /* nobody reaches it from anywhere */
+    /* No worker can reach mq, so placement prefers none of them. */
+    CHECK_INT(world_put(&w, "{'name':'i','pipelines':[{'name':'p','source':'s','replicas':4}]}", "mq"), 0);
     for (uint32_t i = 0; i < ARRAY_COUNT(four_workers); i++) CHECK_INT(control_worker(w.control, four_workers[i])->assigned_count, 3);
     world_free(&w);
 }
 
-TEST(an_outage_is_one_event_however_long_it_takes_and_whoever_is_lost_meanwhile)
+TEST(long_outage_with_a_failover_records_one_waiting_event)
 {
     struct world w;
     uint32_t told = 0;
@@ -409,11 +415,11 @@ TEST(an_outage_is_one_event_however_long_it_takes_and_whoever_is_lost_meanwhile)
         const struct history_event *event = control_history(w.control, i);
         told += event->subject_type == SUBJECT_PIPELINE || event->subject_type == SUBJECT_MIGRATION;
     }
-    CHECK_INT(told, 4);                    /* assigned, waiting; failover of w1: started, completed */
+    CHECK_INT(told, 4); /* The events are the assignment, the wait, and the start and completion of the failover. */
     world_free(&w);
 }
 
-TEST(who_fails_again_and_again_for_one_reason_is_one_event)
+TEST(repeated_identical_failures_record_one_event)
 {
     struct world w;
     uint32_t failed = 0;
@@ -434,7 +440,7 @@ TEST(who_fails_again_and_again_for_one_reason_is_one_event)
     world_free(&w);
 }
 
-/* The broker is back before the trial has shown anything. */
+/* The source reconnects before the probe has a result. */
 TEST(a_pipeline_that_reaches_its_connector_again_is_not_moved)
 {
     struct world w;
@@ -449,13 +455,13 @@ TEST(a_pipeline_that_reaches_its_connector_again_is_not_moved)
     world_free(&w);
 }
 
-TEST(it_stays_when_its_own_worker_reaches_the_broker_or_nobody_fits)
+TEST(pipeline_stays_if_its_worker_reaches_the_broker_or_no_target_is_eligible)
 {
     struct world w;
     four_run(&w);
     CHECK_INT(world_waits(&w, "w1", "g", "p0", 1, "gone", 1), 0);
     world_pass(&w, 5000);
-    CHECK_STR(world_plan(&w), "");                                           /* p2 runs on w1: the worker is not cut off */
+    CHECK_STR(world_plan(&w), ""); /* p2 is still running on w1, so w1 can reach the broker. */
     CHECK_INT(world_waits(&w, "w1", "g", "p2", 1, "gone", 2), 0);
     CHECK_INT(world_drain(&w, "w2", WORKER_REASON_DRAIN, 0), 0);
     world_pass(&w, 5000);
@@ -463,7 +469,7 @@ TEST(it_stays_when_its_own_worker_reaches_the_broker_or_nobody_fits)
     world_free(&w);
 }
 
-TEST(what_others_wait_for_does_not_matter_unless_it_is_the_same)
+TEST(only_pipelines_with_the_same_connector_affect_probing)
 {
     struct world w;
     w1_is_cut_off(&w);
@@ -472,13 +478,14 @@ TEST(what_others_wait_for_does_not_matter_unless_it_is_the_same)
     world_pass(&w, 1);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@2>w2 connector_failure\n");
     CHECK_INT(world_waits(&w, "w2", "g", "p1", 1, "gone", 2), 0);
-    CHECK_STR(world_plan(&w), "ASSIGNED p0@2>w2 connector_failure\n");       /* p3 runs there */
+    /* p3 is still running on w2, so w2 can reach the broker. */
+    CHECK_STR(world_plan(&w), "ASSIGNED p0@2>w2 connector_failure\n");
     CHECK_INT(world_waits(&w, "w2", "g", "p3", 1, "gone", 3), 0);
     CHECK_STR(world_plan(&w), "");
     world_free(&w);
 }
 
-TEST(a_connector_of_the_program_itself_concerns_the_replicas_only)
+TEST(reachability_of_an_inline_connector_is_compared_only_between_replicas)
 {
     struct world w;
     world_init(&w);
@@ -496,9 +503,9 @@ TEST(a_connector_of_the_program_itself_concerns_the_replicas_only)
     world_free(&w);
 }
 
-/* ---- moves whose target does not reach the broker ---- */
+/* ---- Moves whose target cannot reach the broker ---- */
 
-TEST(a_target_that_does_not_reach_the_broker_gives_a_running_pipeline_back)
+TEST(move_of_a_running_pipeline_is_aborted_if_the_target_cannot_reach_the_broker)
 {
     struct world w;
     four_run(&w);
@@ -518,7 +525,7 @@ TEST(a_target_that_does_not_reach_the_broker_gives_a_running_pipeline_back)
     world_free(&w);
 }
 
-TEST(a_failover_to_a_worker_without_broker_goes_on_to_another_one_once)
+TEST(failover_is_redirected_once_if_the_target_cannot_reach_the_broker)
 {
     struct world w;
     four_run(&w);
@@ -535,13 +542,14 @@ TEST(a_failover_to_a_worker_without_broker_goes_on_to_another_one_once)
     CHECK_STR(error_of(&w, "p0"), "none");
     CHECK_INT(world_waits(&w, "w2", "g", "p0", 3, "refused", 1), 0);
     world_pass(&w, 5000);
-    CHECK(strstr(world_plan(&w), "connector_failure") == NULL);              /* w3 was left a moment ago */
+    /* w3 is not tried again, because it recently failed to reach the broker. */
+    CHECK(strstr(world_plan(&w), "connector_failure") == NULL);
     CHECK_INT(world_report(&w, "w2", "g", "p0", 3, RUN_RUNNING), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w2@3");
     world_free(&w);
 }
 
-TEST(a_worker_can_be_emptied_while_the_broker_is_away)
+TEST(worker_can_be_drained_during_a_broker_outage)
 {
     struct world w;
     four_run(&w);
@@ -561,7 +569,7 @@ TEST(a_worker_can_be_emptied_while_the_broker_is_away)
     world_free(&w);
 }
 
-TEST(a_source_that_loses_its_broker_in_a_move_is_not_gone)
+TEST(source_keeps_its_assignment_if_it_loses_its_broker_during_a_move)
 {
     struct world w;
     four_run(&w);

@@ -1,4 +1,5 @@
-/* An update waits for a broker: what ran before goes on, and goes along wherever its pipeline goes meanwhile. */
+/* Tests updates that are waiting for a broker. The previous program keeps running, even if the pipeline moves to
+ * another worker. */
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
@@ -13,7 +14,8 @@ static const char *source(struct world *w)
 {
     return instance_spec(p0(w))->source;
 }
-/* p0 runs "a" on w1, which is to replace it by "b" and does not reach `mq`. */
+/* Sets up p0 running program "a" on w1. The update to program "b" is waiting because w1 cannot reach the connector
+ * `mq`. */
 static void start(struct world *w)
 {
     world_init(w);
@@ -26,7 +28,7 @@ static void start(struct world *w)
     CHECK(instance_is_run(p0(w)) && instance_version_there(p0(w)) == 1);
     CHECK_STR(instance_error(p0(w)), "refused");
 }
-/* "a" runs at `epoch`; then the update goes on. */
+/* Checks that the worker first runs program "a" at `epoch`, and that the update then resumes and completes. */
 static void check_goes_on(struct world *w, const char *worker, uint64_t epoch)
 {
     CHECK_STR(source(w), "a");
@@ -40,7 +42,7 @@ static void check_goes_on(struct world *w, const char *worker, uint64_t epoch)
     CHECK(p0(w)->previous.count == 0 && instance_version_there(p0(w)) == 2);
 }
 
-TEST(the_next_worker_after_a_loss_runs_what_ran_before)
+TEST(failover_starts_the_previous_program)
 {
     struct world w;
     start(&w);
@@ -51,7 +53,7 @@ TEST(the_next_worker_after_a_loss_runs_what_ran_before)
     world_free(&w);
 }
 
-TEST(what_ran_before_is_tried_again_when_its_restarted_worker_refuses_it)
+TEST(previous_program_is_retried_if_it_fails_on_a_restarted_worker)
 {
     struct world w;
     start(&w);
@@ -65,7 +67,7 @@ TEST(what_ran_before_is_tried_again_when_its_restarted_worker_refuses_it)
     world_free(&w);
 }
 
-TEST(a_restarted_worker_begins_with_what_ran_before)
+TEST(restarted_worker_starts_the_previous_program)
 {
     struct world w;
     start(&w);
@@ -75,7 +77,7 @@ TEST(a_restarted_worker_begins_with_what_ran_before)
     world_free(&w);
 }
 
-TEST(a_drain_takes_what_runs_along)
+TEST(drain_moves_the_previous_program)
 {
     struct world w;
     start(&w);
@@ -89,7 +91,7 @@ TEST(a_drain_takes_what_runs_along)
     world_free(&w);
 }
 
-TEST(a_target_that_tries_the_update_gives_way_to_what_ran_before)
+TEST(previous_program_takes_priority_over_an_update_being_prepared_elsewhere)
 {
     for (uint32_t what = 0; what < 3; what++) {
         struct world w;
@@ -115,7 +117,7 @@ TEST(a_target_that_tries_the_update_gives_way_to_what_ran_before)
     }
 }
 
-TEST(where_what_ran_before_cannot_run_the_update_goes_on_at_once)
+TEST(update_resumes_immediately_if_the_previous_program_cannot_connect)
 {
     struct world w;
     start(&w);
@@ -127,13 +129,13 @@ TEST(where_what_ran_before_cannot_run_the_update_goes_on_at_once)
     world_free(&w);
 }
 
-TEST(an_update_that_replaced_what_ran_and_does_not_connect_is_soon_taken_back)
+TEST(update_that_cannot_connect_after_replacing_the_program_is_rolled_back_early)
 {
     struct world w;
     start(&w);
     world_pass(&w, w.policy.outage_ms + 1);
-    CHECK(strstr(world_plan(&w), "ROLLOUT_FAILED") == NULL);               /* "a" goes on */
-    CHECK_INT(world_waits(&w, "w1", "g", "p0", 2, "refused", 0), 0);         /* it was replaced */
+    CHECK(strstr(world_plan(&w), "ROLLOUT_FAILED") == NULL); /* Program "a" is still running. */
+    CHECK_INT(world_waits(&w, "w1", "g", "p0", 2, "refused", 0), 0); /* The worker no longer runs program "a". */
     CHECK(!instance_is_run(p0(&w)) && instance_version_there(p0(&w)) == 2);
     world_pass(&w, w.policy.outage_ms - 1);
     CHECK(strstr(world_plan(&w), "ROLLOUT_FAILED") == NULL);
@@ -145,7 +147,7 @@ TEST(an_update_that_replaced_what_ran_and_does_not_connect_is_soon_taken_back)
     world_free(&w);
 }
 
-TEST(a_broker_that_both_versions_use_has_its_time_to_return)
+TEST(outage_of_a_broker_used_by_both_versions_gets_the_full_timeout)
 {
     struct world w;
     world_init(&w);

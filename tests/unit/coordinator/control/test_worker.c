@@ -1,4 +1,4 @@
-/* Workers join, get lost, return, drain and go. */
+/* Tests the worker lifecycle: registration, loss, recovery, draining and removal. */
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
@@ -7,7 +7,7 @@ static const struct worker *worker(struct world *w, const char *id)
     return control_worker(w->control, id);
 }
 
-TEST(a_worker_that_joins_is_ready_and_told)
+TEST(joined_worker_is_ready_and_recorded_in_the_history)
 {
     struct world w;
     world_init(&w);
@@ -27,7 +27,7 @@ static struct command *minimal_join(struct world *w, const char *id, uint64_t in
     return cmd;
 }
 
-TEST(a_worker_without_address_is_registering_until_one_comes)
+TEST(worker_is_registering_until_it_has_an_address)
 {
     struct world w;
     world_init(&w);
@@ -80,7 +80,7 @@ TEST(the_number_of_workers_is_limited)
     world_free(&w);
 }
 
-TEST(a_loss_moves_what_the_worker_had_and_it_is_unhealthy_when_all_runs_elsewhere)
+TEST(lost_worker_becomes_unhealthy_after_its_pipelines_fail_over)
 {
     struct world w;
     world_init(&w);
@@ -140,7 +140,7 @@ TEST(the_registration_of_a_lost_session_cannot_revive_the_worker)
     world_free(&w);
 }
 
-TEST(a_worker_that_returns_before_anything_moved_keeps_its_pipelines_at_their_epochs)
+TEST(worker_that_reconnects_before_a_failover_keeps_its_assignments)
 {
     struct world w;
     world_init(&w);
@@ -158,7 +158,7 @@ TEST(a_worker_that_returns_before_anything_moved_keeps_its_pipelines_at_their_ep
     world_free(&w);
 }
 
-TEST(a_zombie_that_returns_is_not_told_to_run_what_moves_away)
+TEST(reconnected_worker_does_not_regain_a_pipeline_that_is_failing_over)
 {
     struct world w;
     world_init(&w);
@@ -175,7 +175,7 @@ TEST(a_zombie_that_returns_is_not_told_to_run_what_moves_away)
     world_free(&w);
 }
 
-TEST(a_new_process_gets_new_epochs_in_place)
+TEST(restarted_worker_keeps_its_pipelines_at_new_epochs)
 {
     struct world w;
     world_init(&w);
@@ -190,7 +190,7 @@ TEST(a_new_process_gets_new_epochs_in_place)
     world_free(&w);
 }
 
-TEST(after_the_time_limit_what_waits_is_shown_unplaced)
+TEST(pipelines_of_a_lost_worker_are_unassigned_after_a_timeout)
 {
     struct world w;
     world_init(&w);
@@ -216,7 +216,7 @@ TEST(after_the_time_limit_what_waits_is_shown_unplaced)
     world_free(&w);
 }
 
-TEST(a_worker_that_stays_away_is_deleted_if_that_is_wanted)
+TEST(lost_worker_is_removed_after_the_configured_time)
 {
     struct world w;
     world_init(&w);
@@ -230,7 +230,7 @@ TEST(a_worker_that_stays_away_is_deleted_if_that_is_wanted)
     world_free(&w);
 }
 
-TEST(a_stale_end_of_a_loss_changes_nothing)
+TEST(stale_settled_and_dead_commands_are_rejected)
 {
     struct world w;
     world_init(&w);
@@ -245,7 +245,7 @@ TEST(a_stale_end_of_a_loss_changes_nothing)
     world_free(&w);
 }
 
-TEST(a_drain_moves_everything_and_then_says_so)
+TEST(drain_moves_all_pipelines_and_records_completion)
 {
     struct world w;
     world_init(&w);
@@ -265,7 +265,7 @@ TEST(a_drain_moves_everything_and_then_says_so)
     world_free(&w);
 }
 
-TEST(a_drain_with_nobody_to_take_over_waits_and_ends_at_its_deadline)
+TEST(drain_without_a_target_is_canceled_at_its_deadline)
 {
     struct world w;
     world_init(&w);
@@ -283,8 +283,8 @@ TEST(a_drain_with_nobody_to_take_over_waits_and_ends_at_its_deadline)
     world_free(&w);
 }
 
-/* Nothing shows that w2 would not reach the broker, so it is tried in vain first. */
-TEST(a_worker_is_emptied_though_its_pipeline_does_not_reach_its_broker_from_elsewhere_either)
+/* The planner first probes w2, because it has no record yet that w2 cannot reach the broker. */
+TEST(worker_is_drained_even_if_no_worker_can_reach_the_broker)
 {
     struct world w;
     world_init(&w);
@@ -310,7 +310,7 @@ TEST(a_worker_is_emptied_though_its_pipeline_does_not_reach_its_broker_from_else
     world_free(&w);
 }
 
-TEST(a_drained_worker_stays_drained_when_it_returns_but_not_as_a_new_process)
+TEST(drain_persists_across_a_reconnect_but_not_a_restart)
 {
     struct world w;
     world_init(&w);
@@ -324,7 +324,7 @@ TEST(a_drained_worker_stays_drained_when_it_returns_but_not_as_a_new_process)
     world_free(&w);
 }
 
-TEST(a_deleted_worker_goes_when_it_is_empty_and_its_incarnation_stays_out)
+TEST(deleted_worker_is_removed_when_empty_and_its_incarnation_cannot_rejoin)
 {
     struct world w;
     world_init(&w);
@@ -364,7 +364,7 @@ TEST(a_worker_removed_by_force_leaves_its_pipelines_unplaced)
     world_free(&w);
 }
 
-TEST(removed_incarnations_are_remembered_up_to_a_limit)
+TEST(removed_incarnations_are_retained_up_to_a_limit)
 {
     struct world w;
     world_init(&w);
@@ -399,7 +399,7 @@ static int report_numbered(struct world *w, enum run_state state, uint64_t seq)
     return report_losses(w, 1, state, seq, 0);
 }
 
-TEST(each_lost_session_is_told_once_also_of_what_runs)
+TEST(each_lost_broker_session_is_recorded_once)
 {
     struct world w;
     world_init(&w);
@@ -412,10 +412,11 @@ TEST(each_lost_session_is_told_once_also_of_what_runs)
     CHECK_STR(world_events(&w), "session_lost");
     CHECK_INT(report_losses(&w, 1, RUN_RUNNING, 3, 1), 0);
     CHECK_STR(world_events(&w), "");
-    CHECK_INT(world_join(&w, "w1", 2), 0);               /* another process, and epoch, counts anew */
+    /* The restart creates a new epoch, whose count of lost sessions starts at 0. */
+    CHECK_INT(world_join(&w, "w1", 2), 0);
     CHECK_INT(report_losses(&w, 1, RUN_RUNNING, 4, 1), 0);
     CHECK_STR(world_events(&w), "");
-    CHECK_INT(report_losses(&w, 1, RUN_RUNNING, 4, 2), 0);            /* it was on its way when the epoch changed */
+    CHECK_INT(report_losses(&w, 1, RUN_RUNNING, 4, 2), 0); /* This report was in flight when the epoch changed. */
     CHECK_STR(world_events(&w), "session_lost");
     CHECK_INT(report_losses(&w, 2, RUN_RUNNING, 1, 1), 0);
     CHECK_STR(world_events(&w), "session_lost placement_running");
@@ -434,7 +435,7 @@ static int report_state(struct world *w, const char *worker, uint64_t epoch, enu
     return world_apply(w, cmd);
 }
 
-TEST(who_ran_it_last_is_known_and_each_lost_state_is_told_once)
+TEST(last_worker_is_tracked_and_each_state_loss_is_recorded_once)
 {
     struct world w;
     world_init(&w);
@@ -447,7 +448,7 @@ TEST(who_ran_it_last_is_known_and_each_lost_state_is_told_once)
     CHECK_STR(instance->ran_on, "w1");
     CHECK_INT(report_state(&w, "w1", 1, RUN_RUNNING, true, NULL), 0);
     CHECK(instance->has_state);
-    CHECK_INT(world_join(&w, "w1", 2), 0);               /* another process: it remembers nothing */
+    CHECK_INT(world_join(&w, "w1", 2), 0); /* The restarted worker has lost the pipeline's state. */
     CHECK_INT(report_state(&w, "w1", 2, RUN_STARTING, false, "gone"), 0);
     CHECK(!instance->has_state && instance->states_lost == 1 && instance->ran_epoch == 1);
     CHECK_STR(world_events(&w), "state_lost");
@@ -457,8 +458,9 @@ TEST(who_ran_it_last_is_known_and_each_lost_state_is_told_once)
     world_free(&w);
 }
 
-/* Nobody else could take it; the same process is back and says what it said before, under the same number. */
-TEST(the_last_report_before_a_loss_counts_again_when_the_same_process_is_back)
+/* No other worker can take over. The same process reconnects and repeats its last report with the same sequence
+ * number. */
+TEST(last_report_is_accepted_again_after_the_same_process_reconnects)
 {
     struct world w;
     world_init(&w);
@@ -486,7 +488,7 @@ static const char *detail_of(const struct world *w, enum history_kind kind, cons
     return part == NULL ? detail : part;
 }
 
-TEST(a_loss_is_told_in_figures_with_what_still_waits)
+TEST(loss_events_include_failover_times_and_waiting_pipelines)
 {
     struct world w;
     world_init(&w);

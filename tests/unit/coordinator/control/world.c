@@ -1,4 +1,4 @@
-/* See world.h. */
+/* Implements the test fixture for the control state machine. */
 #include "tests/unit/coordinator/control/world.h"
 
 #include <inttypes.h>
@@ -48,7 +48,7 @@ int world_apply(struct world *w, struct command *cmd)
     return rc;
 }
 
-/* ---- workers ---- */
+/* ---- Workers ---- */
 
 int world_join_with(struct world *w, const char *id, uint64_t incarnation, uint32_t cores, uint32_t max_pipelines, const char *label,
                     const char *value)
@@ -117,7 +117,7 @@ int world_drain(struct world *w, const char *id, enum worker_reason reason, uint
     return world_apply(w, cmd);
 }
 
-/* ---- connectors and groups ---- */
+/* ---- Connectors and groups ---- */
 
 int world_connector(struct world *w, const char *name, const char *host)
 {
@@ -189,7 +189,7 @@ int world_deploy(struct world *w, uint32_t pipelines)
     return rc;
 }
 
-/* ---- reports ---- */
+/* ---- Worker reports ---- */
 
 static void set_report(struct command *cmd, struct command_report *report, const char *worker, const char *pipeline_id, uint64_t epoch,
                        enum run_state state)
@@ -253,7 +253,7 @@ int world_lacks_state(struct world *w, const struct instance *instance)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
     struct command_report *report = one_report(cmd, instance->target.worker->id, instance->pipeline_id, instance->target.epoch, RUN_PREPARED);
-    report->error = command_text(cmd, TEXT("its former worker could not be reached"));
+    report->error = command_text(cmd, TEXT("the previous worker is unreachable"));
     return world_apply(w, cmd);
 }
 
@@ -296,7 +296,7 @@ void world_settle(struct world *w)
     INVARIANT(world_apply(w, cmd) == 0);
 }
 
-/* ---- plans ---- */
+/* ---- Planning ---- */
 
 static void trace_moves(struct world *w, const struct command_move *moves, uint32_t count)
 {
@@ -349,7 +349,7 @@ uint32_t world_run(struct world *w)
     return commands;
 }
 
-/* ---- looking ---- */
+/* ---- Inspecting the state ---- */
 
 struct instance *world_instance(struct world *w, const char *name)
 {

@@ -1,4 +1,5 @@
-/* A state under test with everything that feeds it: commands in one line, workers that answer, plans as text. */
+/* Test fixture for the control state machine. It applies commands, simulates worker reports and formats plans as
+ * strings. */
 #pragma once
 
 #include "coordinator/control/apply.h"
@@ -11,65 +12,72 @@ struct world {
     struct plan_policy policy;
     struct rng ids;
     uint64_t index;
-    uint64_t wall_ms;         /* 1,000,000 at first */
-    uint64_t now_ms;          /* monotonic */
-    uint64_t session;         /* the last one given away */
-    bool has_disks;           /* who joins keeps what pipelines remember */
+    uint64_t wall_ms; /* Wall clock time, starting at 1,000,000. */
+    uint64_t now_ms; /* Monotonic clock time. */
+    uint64_t session; /* Most recently issued session id. */
+    bool has_disks; /* If true, joining workers persist pipeline state on disk. */
     struct text_builder trace;
 };
 
 void world_init(struct world *w);
 void world_free(struct world *w);
+/* Advances both clocks and records a heartbeat from every worker. */
 void world_pass(struct world *w, uint64_t ms);
 
-/* Encodes, decodes and applies, as the log would; frees cmd. */
+/* Encodes, decodes and applies a command, as the replicated log would. Frees `cmd`. */
 int world_apply(struct world *w, struct command *cmd);
 struct command *world_command(struct world *w, enum command_kind kind);
 
-/* A new session of a process with this incarnation (0: 1), 4 cores, room for 100, connected to node 1. */
+/* Registers a worker on coordinator 1 with a new session, 4 cores and capacity for 100 pipelines. Incarnation 0 is
+ * treated as 1. */
 int world_join(struct world *w, const char *id, uint64_t incarnation);
 int world_join_with(struct world *w, const char *id, uint64_t incarnation, uint32_t cores, uint32_t max_pipelines, const char *label,
                     const char *value);
-/* Its newest session closes: liveness knows, nothing is applied yet. */
+/* Reports the worker's current session as closed to the failure detector. No command is applied. */
 void world_close(struct world *w, const char *id);
-int world_lose(struct world *w, const char *id);                       /* WORKER_LOST without moves */
+int world_lose(struct world *w, const char *id); /* Applies a WORKER_LOST command that contains no moves. */
 int world_silent(struct world *w, const char *id);
 int world_drain(struct world *w, const char *id, enum worker_reason reason, uint64_t deadline_ms);
 
 int world_connector(struct world *w, const char *name, const char *host);
-/* A spec from JSON with ' for ". Aborts if it is none. */
+/* Parses a group specification from JSON written with single quotes. Aborts if the specification is invalid. */
 struct spec *world_spec(const char *json);
-/* Plans and applies; `connector`: used by every pipeline, or NULL. */
+/* Creates or updates a pipeline group. Every pipeline uses `connector`, unless it is NULL. */
 int world_put(struct world *w, const char *spec_json, const char *connector);
-/* Group `g` with pipelines p0..p<n-1>. */
+/* Deploys a group named "g" with pipelines named p0, p1 and so on. */
 int world_deploy(struct world *w, uint32_t pipelines);
 
 int world_report(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, enum run_state state);
-/* The worker waits for connector `mq` for this reason; `seq` 0: not told. */
+/* Reports that an instance is waiting for the connector `mq` because of `error`. Pass 0 for `seq` to omit the sequence
+ * number. */
 int world_waits(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error, uint64_t seq);
-/* The same, and what ran there before goes on meanwhile. */
+/* Reports that an update is waiting for the connector `mq` while the previous program keeps running. */
 int world_waits_to_replace(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error);
-/* As an operator asks for it. */
+/* Starts a manual migration of the instance to the worker `target`. */
 int world_move(struct world *w, const struct instance *instance, const char *target);
-/* The target of its move could not get what the source had remembered, and leaves it to the standby. */
+/* Reports that the target of the instance's move could not fetch the state from the source, so the standby should take
+ * over. */
 int world_lacks_state(struct world *w, const struct instance *instance);
-/* `worker` runs the instance and says that it remembers something, and this of its standby (epochs; 0: nothing). */
+/* Reports that `worker` is running the instance with state. `standby` is the epoch of an in-sync standby and
+ * `standby_lost` is the epoch of a lost standby. Use 0 for none. */
 int world_remembers(struct world *w, const char *worker, const struct instance *instance, uint64_t epoch, uint64_t standby, uint64_t standby_lost);
-/* The same of `name` of group g, from its current worker. */
+/* Calls world_report_stateful() for the instance `name` of group "g", using its current worker and epoch. */
 int world_says(struct world *w, const char *name, uint64_t standby, uint64_t standby_lost);
-/* Every connected worker reports running for all that it shall run. */
+/* Makes every connected worker report all of its assignments as running. */
 void world_settle(struct world *w);
 
-/* The plan of now, one command per line, not applied: "ASSIGNED p0@1>w2 retry". Borrowed until the next call. */
+/* Runs the planner without applying the result. Returns one command per line, such as "ASSIGNED p0@1>w2 retry". The
+ * string is valid until the next call to world_plan() or world_events(). */
 const char *world_plan(struct world *w);
-/* Plans and applies until nothing is planned any more; returns the number of commands. */
+/* Plans and applies commands until the plan is empty. Returns the number of commands. */
 uint32_t world_run(struct world *w);
 
-struct instance *world_instance(struct world *w, const char *name);    /* of group g */
-/* "p0 Running w1@1", "p0 Migrating w1@1>w2@2", "p0 Running w1@1~w2@2" with a standby, + in place of ~ if that is in sync; "-" for nobody. Borrowed
- * from a ring of 4. */
+struct instance *world_instance(struct world *w, const char *name); /* Looks up an instance of group "g". */
+/* Formats an instance as "name status worker@epoch", with "-" if it has no worker. A move target follows ">", a syncing
+ * standby follows "~", and an in-sync standby follows "+". Example: "p0 Migrating w1@1>w2@2". The result is in one of
+ * four static buffers that are used in rotation. */
 const char *world_show(struct world *w, const char *name);
-/* Restored from its snapshot it is the same. */
+/* Returns true if restoring a snapshot of the state produces an identical state. */
 bool world_survives_snapshot(const struct world *w);
-/* Kinds of the events at the newest index, joined by blanks. */
+/* Returns the types of the history events that the last command added, separated by spaces. */
 const char *world_events(struct world *w);

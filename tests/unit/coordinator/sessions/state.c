@@ -1,3 +1,4 @@
+/* Builds the replicated state for the session tests. */
 #include "tests/unit/coordinator/sessions/state.h"
 
 #include "coordinator/control/plan.h"

@@ -1,3 +1,4 @@
+/* Tests key file parsing and worker authorization. */
 #include "coordinator/sessions/auth.h"
 #include "tests/unit/test.h"
 
@@ -10,7 +11,7 @@ static int parse(const char *file, struct auth_keys *keys, char why[160])
     return rc;
 }
 
-TEST(a_key_file_names_keys_roles_and_actors)
+TEST(key_file_defines_keys_roles_and_names)
 {
     struct auth_keys keys = { 0 };
     char why[160];
@@ -24,7 +25,7 @@ TEST(a_key_file_names_keys_roles_and_actors)
     CHECK_INT(keys.count, 0);
 }
 
-TEST(a_bad_key_file_is_refused_without_showing_a_key)
+TEST(invalid_key_file_is_rejected_without_revealing_a_key)
 {
     static const char *const files[] = {
         "{}", "[]", "{\"keys\":[]}", "{\"keys\":{}}", "{\"keys\":[{\"role\":\"admin\"}]}", "{\"keys\":[{\"key\":\"\",\"role\":\"admin\"}]}",
@@ -45,7 +46,7 @@ TEST(a_bad_key_file_is_refused_without_showing_a_key)
     }
 }
 
-TEST(one_key_is_that_of_the_admin_and_none_opens_the_door)
+TEST(single_key_is_an_admin_key_and_empty_key_disables_authentication)
 {
     struct auth_keys keys;
     auth_keys_single(&keys, TEXT("k"));
@@ -57,7 +58,7 @@ TEST(one_key_is_that_of_the_admin_and_none_opens_the_door)
     CHECK_INT(auth_strongest_role(&keys), API_ROLE_NONE);
 }
 
-/* Who may be the worker `id`: "" or the code of the refusal. */
+/* Returns "" if `key` may register the worker `id`, and the error code otherwise. */
 static const char *refusal(const struct auth_keys *keys, const char *key, const char *id, const char *registered)
 {
     struct text_builder why = { 0 };
@@ -67,7 +68,7 @@ static const char *refusal(const struct auth_keys *keys, const char *key, const 
     return code == NULL ? "" : code;
 }
 
-TEST(the_key_of_a_worker_is_good_for_its_ids_alone)
+TEST(worker_key_is_valid_only_for_its_worker_ids)
 {
     struct auth_keys keys = { 0 };
     char why[160];
@@ -88,7 +89,7 @@ TEST(the_key_of_a_worker_is_good_for_its_ids_alone)
     CHECK_STR(refusal(&keys, "", "a-1", "x"), "");
 }
 
-TEST(without_keys_of_workers_those_of_operators_have_workers_of_their_own)
+TEST(operator_keys_own_the_workers_they_register_if_there_are_no_worker_keys)
 {
     struct auth_keys keys = { 0 };
     char why[160];
@@ -97,7 +98,8 @@ TEST(without_keys_of_workers_those_of_operators_have_workers_of_their_own)
     CHECK_STR(refusal(&keys, "op", "w-1", NULL), "");
     CHECK_STR(refusal(&keys, "op", "w-1", "op"), "");
     CHECK_STR(refusal(&keys, "op", "w-1", "ci"), "forbidden");
-    CHECK_STR(refusal(&keys, "op", "w-1", "replaced"), "");        /* that key is in the file no more */
+    /* The worker's original key is no longer in the key file. */
+    CHECK_STR(refusal(&keys, "op", "w-1", "replaced"), "");
     CHECK_STR(refusal(&keys, "eye", "w-1", NULL), "forbidden");
     auth_keys_free(&keys);
 }

@@ -1,3 +1,4 @@
+/* Tests the validation of worker registrations. */
 #include "coordinator/sessions/ws_join.h"
 
 #include "common/base/mem.h"
@@ -7,7 +8,7 @@
 #define DAY_MS UINT64_C(86400000)
 #define NOW_MS (UINT64_C(20000) * DAY_MS)
 
-TEST(an_identity_becomes_the_command_that_registers_it)
+TEST(worker_identity_is_converted_to_a_join_command)
 {
     struct named_text labels[] = { { "zone", "a" } };
     struct wire_identity identity = { .worker_id = "w-7", .api_key = "key", .address = "http://x", .incarnation = 5, .has_labels = true, .labels = labels,
@@ -22,7 +23,7 @@ TEST(an_identity_becomes_the_command_that_registers_it)
     command_free(command);
 }
 
-struct door {                          /* of a cluster without keys */
+struct door { /* A cluster without API keys. */
     struct state state;
     struct auth_keys keys;
     struct liveness liveness;
@@ -43,7 +44,7 @@ static void door_free(struct door *door)
     text_builder_free(&door->why);
 }
 
-/* "" if it may come in. */
+/* Returns "" if the worker may join, and the error code otherwise. */
 static const char *knock(struct door *door, const struct wire_identity *identity, uint64_t now_ms)
 {
     struct join_facts facts = { .keys = &door->keys, .control = door->state.control, .liveness = &door->liveness, .wall_ms = NOW_MS, .now_ms = now_ms };
@@ -65,7 +66,7 @@ TEST(names_and_labels_have_limits)
     door_free(&door);
 }
 
-TEST(a_clock_a_day_ahead_is_refused_but_not_who_goes_on_counting)
+TEST(incarnation_over_a_day_ahead_is_rejected_unless_it_follows_the_previous_one)
 {
     struct door door;
     door_init(&door);
@@ -73,8 +74,9 @@ TEST(a_clock_a_day_ahead_is_refused_but_not_who_goes_on_counting)
     CHECK_STR(knock(&door, &identity, 0), "");
     identity.incarnation++;
     CHECK_STR(knock(&door, &identity, 0), "invalid_request");
-    CHECK_STR(text_builder_cstr(&door.why), "worker w-1 began 24 hours ahead of the clock here (incarnation): set the clocks");
-    state_join(&door.state, "w-1", NOW_MS + 9 * DAY_MS);           /* before this was checked, or the clock here was set back */
+    CHECK_STR(text_builder_cstr(&door.why), "the start time (incarnation) of worker w-1 is 24 hours ahead of the coordinator's clock. Synchronize the clocks");
+    /* A stored incarnation can be in the future if the coordinator's clock was set back. */
+    state_join(&door.state, "w-1", NOW_MS + 9 * DAY_MS);
     identity.incarnation = NOW_MS + 9 * DAY_MS + 1;
     CHECK_STR(knock(&door, &identity, 0), "");
     identity.incarnation++;
@@ -82,7 +84,7 @@ TEST(a_clock_a_day_ahead_is_refused_but_not_who_goes_on_counting)
     door_free(&door);
 }
 
-TEST(an_id_in_use_is_given_to_a_successor_only)
+TEST(worker_id_in_use_is_granted_only_to_a_successor_process)
 {
     struct door door;
     door_init(&door);
@@ -92,13 +94,14 @@ TEST(an_id_in_use_is_given_to_a_successor_only)
     liveness_opened(&door.liveness, "w-1", worker->session, 1, TRANSPORT_WS, 100);
     struct wire_identity other = { .worker_id = "w-1", .api_key = "", .incarnation = 6, .address = "http://b:9000" };
     CHECK_STR(knock(&door, &other, 200), "worker_in_use");
-    other.address = "http://a:9000";                               /* a restart: two cannot listen there */
+    /* The same address implies a restart, because two processes cannot listen on it. */
+    other.address = "http://a:9000";
     CHECK_STR(knock(&door, &other, 200), "");
     other = (struct wire_identity){ .worker_id = "w-1", .api_key = "", .incarnation = 5, .address = "http://b:9000" };
-    CHECK_STR(knock(&door, &other, 200), "");                      /* the same process, on its way to another coordinator */
+    CHECK_STR(knock(&door, &other, 200), ""); /* The same process is switching to another coordinator. */
     other.incarnation = 6;
     CHECK_STR(knock(&door, &other, 1099), "worker_in_use");
-    CHECK_STR(knock(&door, &other, 1100), "");                     /* silent: it may have died with its machine */
+    CHECK_STR(knock(&door, &other, 1100), ""); /* The old process has timed out, so its machine may have failed. */
     liveness_closed(&door.liveness, "w-1", worker->session, 1, WORKER_REASON_CLOSED, 300);
     CHECK_STR(knock(&door, &other, 300), "");
     door_free(&door);

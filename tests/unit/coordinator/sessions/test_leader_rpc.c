@@ -1,4 +1,5 @@
-/* Facts on their way to a leader that stands still: its kernel takes connections and bytes, and nobody answers. */
+/* Tests forwarding commands to a frozen leader, whose kernel accepts connections and data but whose process never
+ * responds. */
 #include <arpa/inet.h>
 #include <poll.h>
 #include <stdio.h>
@@ -18,10 +19,10 @@ struct desk {
     struct net_loop *loop;
     struct backend backend;
     struct leader_rpc *leader_rpc;
-    int frozen;                          /* a listening socket that nobody looks at */
+    int frozen; /* Listening socket of the frozen leader. */
     char url[40];
-    uint32_t leader;                     /* who leads, as this node sees it */
-    uint32_t proposals;                  /* made here */
+    uint32_t leader; /* Id of the leader according to this node. */
+    uint32_t proposals; /* Number of commands proposed locally. */
     bool is_done;
     int status;
 };
@@ -109,7 +110,7 @@ static void propose_join(struct desk *desk)
     propose_join_at(desk, TEXT("http://w-1"));
 }
 
-/* Requests to the leader that has arrived, of which `count` must come. */
+/* Runs the event loop until the leader has received `count` connections. */
 static void await_requests(struct desk *desk, int count)
 {
     for (int i = 0; i < count; i++) {
@@ -119,7 +120,8 @@ static void await_requests(struct desk *desk, int count)
     }
 }
 
-/* ERR_TIMEOUT would say that it waited for the one that stands still as long as it can. */
+/* Checks that a leader change cancels the pending request. ERR_TIMEOUT would mean that the request kept waiting for the
+ * frozen leader. */
 static void check_asked_again(uint32_t next_leader)
 {
     struct desk desk;
@@ -127,7 +129,7 @@ static void check_asked_again(uint32_t next_leader)
     propose_join(&desk);
     turns(&desk);
     CHECK(!desk.is_done);
-    desk.leader = 0;                                       /* an election: whoever is asked may still win it */
+    desk.leader = 0; /* The request stays pending during an election, because the old leader may win again. */
     leader_rpc_wake(desk.leader_rpc);
     turns(&desk);
     CHECK(!desk.is_done);
@@ -138,17 +140,17 @@ static void check_asked_again(uint32_t next_leader)
     desk_close(&desk);
 }
 
-TEST(who_waits_for_a_leader_that_stands_still_is_told_when_another_leads)
+TEST(request_to_a_frozen_leader_is_canceled_when_another_node_is_elected)
 {
     check_asked_again(3);
 }
 
-TEST(who_waits_for_a_leader_that_stands_still_is_told_when_we_lead)
+TEST(request_to_a_frozen_leader_is_canceled_when_this_node_is_elected)
 {
     check_asked_again(1);
 }
 
-TEST(what_is_forgotten_before_anybody_was_told_is_not_proposed)
+TEST(command_canceled_before_sending_is_not_proposed)
 {
     struct desk desk;
     desk_open(&desk);
@@ -165,7 +167,7 @@ TEST(what_is_forgotten_before_anybody_was_told_is_not_proposed)
     desk_close(&desk);
 }
 
-TEST(a_mass_of_facts_goes_in_several_requests)
+TEST(large_batch_of_commands_is_split_into_several_requests)
 {
     struct desk desk;
     desk_open(&desk);

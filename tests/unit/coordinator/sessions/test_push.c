@@ -1,3 +1,4 @@
+/* Tests the messages that push assignments to workers. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
@@ -9,8 +10,8 @@
 struct world {
     struct state state;
     struct push push;
-    struct text_builder heard;         /* one line a message: kind, pipeline, epoch */
-    struct text_builder urls;          /* where the last assignment finds what the pipeline remembers */
+    struct text_builder heard; /* One line per message, with its type, pipeline and epoch. */
+    struct text_builder urls; /* State transfer and standby URLs of the last assignment. */
 };
 
 static void hear(void *arg, struct text message)
@@ -24,9 +25,9 @@ static void hear(void *arg, struct text message)
     const struct run_assignment *list = frame.kind == WS_FRAME_DESIRED ? frame.desired.assignments : &frame.assign.assignment;
     uint32_t count = frame.kind == WS_FRAME_DESIRED ? frame.desired.assignments_count : frame.kind == WS_FRAME_ASSIGN;
     for (uint32_t i = 0; i < count; i++) {
-        text_append_format(&world->heard, " %s/%s@%u%s%s", list[i].group, list[i].name, (unsigned)list[i].epoch, list[i].is_held ? " held" : "",
-                           list[i].is_standby ? " follows" : "");
-        if (list[i].standby.epoch != 0) text_append_format(&world->heard, " followed@%u", (unsigned)list[i].standby.epoch);
+        text_append_format(&world->heard, " %s/%s@%u%s%s", list[i].group, list[i].name, (unsigned)list[i].epoch, list[i].is_held ? " paused" : "",
+                           list[i].is_standby ? " standby" : "");
+        if (list[i].standby.epoch != 0) text_append_format(&world->heard, " standby@%u", (unsigned)list[i].standby.epoch);
     }
     text_builder_clear(&world->urls);
     if (count > 0 && list[count - 1].origin.urls != NULL) text_append_cstr(&world->urls, list[count - 1].origin.urls);
@@ -42,7 +43,7 @@ static void hear(void *arg, struct text message)
 static void miss(void *arg, const struct run_assignment *assignment)
 {
     struct world *world = arg;
-    text_append_format(&world->heard, "left out: %s/%s@%u\n", assignment->group, assignment->name, (unsigned)assignment->epoch);
+    text_append_format(&world->heard, "oversized: %s/%s@%u\n", assignment->group, assignment->name, (unsigned)assignment->epoch);
 }
 
 static const char *step(struct world *world, const char *worker)
@@ -68,7 +69,7 @@ static void world_free(struct world *world)
     state_free(&world->state);
 }
 
-TEST(first_everything_then_differences_then_silence)
+TEST(push_sends_the_full_set_first_and_then_only_changes)
 {
     struct world world;
     world_init(&world);
@@ -83,8 +84,9 @@ TEST(first_everything_then_differences_then_silence)
     world_free(&world);
 }
 
-/* A new connection: of what the worker says it has, it is told what was deleted meanwhile, over WebSocket and REST. */
-TEST(what_was_deleted_meanwhile_is_told_to_who_says_that_it_has_it)
+/* A reconnecting worker lists its pipelines and is notified of those that were deleted. This applies to both WebSocket
+ * and REST. */
+TEST(reconnected_worker_is_notified_of_deleted_pipelines)
 {
     struct world world;
     struct arena arena = { 0 };
@@ -105,8 +107,8 @@ TEST(what_was_deleted_meanwhile_is_told_to_who_says_that_it_has_it)
     world_free(&world);
 }
 
-/* The same when everything is sent again on one connection. */
-TEST(what_was_deleted_before_everything_is_sent_again_is_told)
+/* Deletions are also reported when the full desired set is resent on an existing connection. */
+TEST(resent_desired_set_lists_deleted_pipelines)
 {
     struct world world;
     struct text_builder expected = { 0 };
@@ -149,8 +151,8 @@ static void migrate(struct world *world, const char *group, const char *to)
     state_apply(&world->state, c);
 }
 
-/* What a move revokes goes on elsewhere: its broker session is kept. */
-TEST(a_move_is_held_then_revoked_then_released)
+/* A move revokes the source without the undeployed flag, so the broker session is kept for the target. */
+TEST(move_pauses_the_target_revokes_the_source_and_starts_the_target)
 {
     struct world world;
     struct push target = { 0 }, source;
@@ -163,7 +165,7 @@ TEST(a_move_is_held_then_revoked_then_released)
     CHECK_STR(step(&world, "w-1"), "");
     source = world.push;
     world.push = target;
-    CHECK_STR(step(&world, "w-2"), "Desired a/p@2 held\n");
+    CHECK_STR(step(&world, "w-2"), "Desired a/p@2 paused\n");
     report(&world, "w-2", "a", 2, RUN_PREPARED);
     CHECK_STR(step(&world, "w-2"), "");
     target = world.push;
@@ -192,8 +194,8 @@ static void assign(struct world *world, const char *group, const char *to, uint6
     state_apply(&world->state, c);
 }
 
-/* Who was to run it next may have fetched what it remembers: whoever runs it in the end asks there first. */
-TEST(a_state_is_asked_for_wherever_it_may_have_gone)
+/* An earlier move target may have fetched the state, so the final target must try that worker before the source. */
+TEST(assignment_lists_every_worker_that_may_have_the_state)
 {
     struct world world;
     struct push source, target = { 0 };
@@ -215,14 +217,14 @@ TEST(a_state_is_asked_for_wherever_it_may_have_gone)
     migrate(&world, "a", "w-2");
     target = world.push;
     world.push = (struct push){ 0 };
-    CHECK_STR(step(&world, "w-2"), "Desired a/p@4 held\n");
+    CHECK_STR(step(&world, "w-2"), "Desired a/p@4 paused\n");
     CHECK(strncmp(text_builder_cstr(&world.urls), "http://w-3/", 11) == 0 && strchr(text_builder_cstr(&world.urls), ' ') == NULL);
     push_free(&source);
     push_free(&target);
     world_free(&world);
 }
 
-/* What is told to w-1, then to w-2. */
+/* Checks the messages that are pushed to w-1 and then to w-2. */
 static void check_both(struct world *world, struct push *second, const char *first_hears, const char *second_hears)
 {
     CHECK_STR(step(world, "w-1"), first_hears);
@@ -233,7 +235,7 @@ static void check_both(struct world *world, struct push *second, const char *fir
     world->push = first;
 }
 
-TEST(both_workers_are_told_of_a_standby_without_a_new_epoch)
+TEST(standby_changes_are_pushed_to_both_workers_without_a_new_primary_epoch)
 {
     struct world world;
     struct push second = { 0 };
@@ -243,23 +245,25 @@ TEST(both_workers_are_told_of_a_standby_without_a_new_epoch)
     remember(&world, "w-1", "a", 1, RUN_RUNNING, true, 0);
     check_both(&world, &second, "Desired a/p@1\n", "Desired\n");
     assign(&world, "a", "w-2", 1, MOVE_STANDBY);
-    CHECK_STR(step(&world, "w-1"), "Assign a/p@1 followed@2\n");
+    CHECK_STR(step(&world, "w-1"), "Assign a/p@1 standby@2\n");
     const char *id = group_instance(control_group(world.state.control, "a"), "p")->pipeline_id, *ticket = strstr(text_builder_cstr(&world.urls), "&ticket=");
     struct text_builder url = { 0 };
     text_append_format(&url, "http://w-2/api/v1/pipelines/%s/standby?epoch=1&for=2", id);
     CHECK(strncmp(text_builder_cstr(&world.urls), text_builder_cstr(&url), url.length) == 0 && ticket == text_builder_cstr(&world.urls) + url.length);
     text_builder_free(&url);
-    check_both(&world, &second, "", "Assign a/p@2 held follows\n");
-    CHECK_STR(text_builder_cstr(&world.urls), "");                   /* what it remembers comes from w-1 by itself */
+    check_both(&world, &second, "", "Assign a/p@2 paused standby\n");
+    /* The standby needs no URL, because the primary sends it the state. */
+    CHECK_STR(text_builder_cstr(&world.urls), "");
     remember(&world, "w-2", "a", 2, RUN_PREPARED, true, 0);
     remember(&world, "w-1", "a", 1, RUN_RUNNING, true, 2);
     check_both(&world, &second, "", "");
-    remember(&world, "w-1", "a", 1, RUN_FAILED, true, 2);            /* so w-2 takes over, with what it has */
+    /* The primary fails, and w-2 takes over with its replicated state. */
+    remember(&world, "w-1", "a", 1, RUN_FAILED, true, 2);
     check_both(&world, &second, "Revoke @1\n", "Assign a/p@2\n");
     CHECK_STR(text_builder_cstr(&world.urls), "");
     remember(&world, "w-2", "a", 2, RUN_RUNNING, true, 0);
     assign(&world, "a", "w-1", 2, MOVE_STANDBY);
-    check_both(&world, &second, "Assign a/p@3 held follows\n", "Assign a/p@2 followed@3\n");
+    check_both(&world, &second, "Assign a/p@3 paused standby\n", "Assign a/p@2 standby@3\n");
     remember(&world, "w-1", "a", 3, RUN_FAILED, false, 0);
     check_both(&world, &second, "Revoke @3\n", "Assign a/p@2\n");
     push_free(&second);
@@ -280,21 +284,21 @@ static void put_large_connector(struct state *state, const char *name)
     free(value);
 }
 
-TEST(what_is_too_large_for_a_message_is_named)
+TEST(oversized_assignment_is_reported_and_omitted)
 {
     struct world world;
     world_init(&world);
     put_large_connector(&world.state, "mq");
     state_deploy_using(&world.state, "a", "mq");
-    CHECK_STR(step(&world, "w-1"), "left out: a/p@1\nDesired\n");
+    CHECK_STR(step(&world, "w-1"), "oversized: a/p@1\nDesired\n");
     state_deploy_using(&world.state, "b", "mq");
     state_deploy(&world.state, "c");
-    CHECK_STR(step(&world, "w-1"), "left out: b/p@1\nAssign c/p@1\n");
+    CHECK_STR(step(&world, "w-1"), "oversized: b/p@1\nAssign c/p@1\n");
     CHECK_STR(step(&world, "w-1"), "");
     world_free(&world);
 }
 
-TEST(a_worker_without_pipelines_is_told_so_once)
+TEST(empty_desired_set_is_sent_once)
 {
     struct world world;
     world_init(&world);
@@ -314,14 +318,14 @@ TEST(a_new_incarnation_gets_new_epochs)
     world_free(&world);
 }
 
-TEST(a_heartbeat_that_lags_twice_brings_everything_again)
+TEST(persistently_lagging_heartbeat_triggers_a_full_resend)
 {
     struct world world;
     world_init(&world);
     state_deploy(&world.state, "a");
     (void)step(&world, "w-1");
     uint64_t sent = world.push.sent_index;
-    push_heartbeat(&world.push, sent - 1);             /* may have crossed with what was sent */
+    push_heartbeat(&world.push, sent - 1); /* This heartbeat may have been sent before the push arrived. */
     CHECK_STR(step(&world, "w-1"), "");
     push_heartbeat(&world.push, sent);
     CHECK_STR(step(&world, "w-1"), "");

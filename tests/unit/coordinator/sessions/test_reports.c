@@ -1,4 +1,4 @@
-/* Reports of workers on their way into the log; the log is played by the test. */
+/* Tests how worker reports are batched and proposed, using a mock replicated log. */
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "coordinator/sessions/reports.h"
@@ -75,7 +75,7 @@ static void set_true(void *arg)
     *(bool *)arg = true;
 }
 
-/* Everything wakes, then the loop takes two turns: what is proposed in the first is in the log after the second. */
+/* Wakes the report queue and runs two loop iterations, which is enough for a proposal to reach the mock log. */
 static void wake(struct desk *desk)
 {
     reports_wake(desk->reports, desk->now_ms);
@@ -103,7 +103,7 @@ static void group_runs(struct desk *desk, const char *group)
     running(desk, group_instance(control_group(desk->state.control, group), "p")->pipeline_id);
 }
 
-/* As the log does: the entry is applied, then its proposer hears of it. */
+/* Applies a proposal and then calls its completion callback, in the same order as the real log. */
 static void commit(struct desk *desk, uint32_t at)
 {
     struct proposal *proposal = &desk->proposals[at];
@@ -117,7 +117,7 @@ static uint32_t reported(const struct desk *desk, uint32_t at)
     return desk->proposals[at].command->reported.reports.count;
 }
 
-TEST(a_mass_of_reports_is_few_commands)
+TEST(many_reports_are_batched_into_few_commands)
 {
     struct desk desk;
     desk_open(&desk);
@@ -128,7 +128,7 @@ TEST(a_mass_of_reports_is_few_commands)
         group_runs(&desk, (char[]){ *name, '\0' });
         wake(&desk);
     }
-    CHECK_INT(desk.count, 1);                  /* they wait for the answer of the first */
+    CHECK_INT(desk.count, 1); /* The later reports wait for the first proposal to complete. */
     CHECK_INT(reported(&desk, 0), 1);
     commit(&desk, 0);
     wake(&desk);
@@ -137,12 +137,12 @@ TEST(a_mass_of_reports_is_few_commands)
     commit(&desk, 1);
     desk.now_ms += 60000;
     wake(&desk);
-    CHECK_INT(desk.count, 2);                  /* the state shows them all */
+    CHECK_INT(desk.count, 2); /* All reports have been applied, so none is resent. */
     CHECK_STR(group_status_name(group_status(control_group(desk.state.control, "f"))), "running");
     desk_close(&desk);
 }
 
-/* A group of w-1 is to run on w-2. Returns its pipeline. */
+/* Fails a group over from w-1 to w-2. Returns the id of its pipeline. */
 static const char *group_fails_over(struct desk *desk, const char *group)
 {
     const struct instance *instance = group_instance(control_group(desk->state.control, group), "p");
@@ -163,7 +163,7 @@ static void says(struct desk *desk, const char *pipeline_id, enum run_state stat
     wake(desk);
 }
 
-TEST(that_a_crowd_runs_goes_out_together_and_a_failure_at_once)
+TEST(mass_failover_delays_running_reports_but_not_failures)
 {
     struct desk desk;
     const char *ids[70];
@@ -186,12 +186,12 @@ TEST(that_a_crowd_runs_goes_out_together_and_a_failure_at_once)
     CHECK_INT(desk.count, 2);
     CHECK_INT(reported(&desk, 1), 10);
     commit(&desk, 1);
-    says(&desk, ids[11], RUN_RUNNING);         /* the rest is no crowd */
+    says(&desk, ids[11], RUN_RUNNING); /* Too few moves remain for reports to be delayed. */
     CHECK_INT(desk.count, 3);
     desk_close(&desk);
 }
 
-TEST(a_command_without_an_answer_is_sent_again_and_holds_nothing_up)
+TEST(unanswered_proposal_is_retried_and_does_not_block_new_reports)
 {
     struct desk desk;
     desk_open(&desk);
@@ -212,7 +212,7 @@ TEST(a_command_without_an_answer_is_sent_again_and_holds_nothing_up)
     desk_close(&desk);
 }
 
-TEST(a_refused_command_is_tried_again_a_little_later)
+TEST(rejected_proposal_is_retried_after_a_delay)
 {
     struct desk desk;
     desk_open(&desk);
@@ -228,8 +228,9 @@ TEST(a_refused_command_is_tried_again_a_little_later)
     desk_close(&desk);
 }
 
-/* The state may still say that the worker runs all that, then that it was lost, then that it is back. */
-TEST(what_a_worker_says_by_a_connection_that_is_not_known_yet_is_judged_when_it_is)
+/* The local state may not include the worker's loss and reconnection yet, so the report could wrongly look
+ * redundant. */
+TEST(report_from_an_unknown_session_waits_until_the_session_is_applied)
 {
     struct desk desk;
     desk_open(&desk);
@@ -247,7 +248,7 @@ TEST(what_a_worker_says_by_a_connection_that_is_not_known_yet_is_judged_when_it_
     desk_close(&desk);
 }
 
-TEST(what_is_not_known_here_yet_waits_unless_it_is_a_stop)
+TEST(report_for_an_unknown_pipeline_is_deferred_unless_it_is_a_stop)
 {
     struct desk desk;
     desk_open(&desk);
@@ -272,7 +273,7 @@ static struct reports_counts counts_of(const struct desk *desk)
     return counts;
 }
 
-TEST(early_reports_are_held_up_to_a_limit)
+TEST(early_reports_are_queued_up_to_a_limit)
 {
     struct desk desk;
     char id[32];
@@ -290,7 +291,7 @@ TEST(early_reports_are_held_up_to_a_limit)
     desk_close(&desk);
 }
 
-TEST(a_report_that_was_overtaken_does_not_have_the_last_word)
+TEST(older_report_does_not_replace_a_newer_one)
 {
     struct desk desk;
     desk_open(&desk);
@@ -312,7 +313,7 @@ TEST(a_report_that_was_overtaken_does_not_have_the_last_word)
     desk_close(&desk);
 }
 
-TEST(a_lost_session_is_told_though_the_next_epoch_reports_before_it_is_sent)
+TEST(report_for_the_next_epoch_does_not_discard_a_pending_session_loss)
 {
     struct desk desk;
     desk_open(&desk);

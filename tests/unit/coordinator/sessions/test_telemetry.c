@@ -1,3 +1,4 @@
+/* Tests the collection of worker metrics and their exchange between coordinators. */
 #include "coordinator/sessions/telemetry.h"
 
 #include <stdlib.h>
@@ -17,7 +18,7 @@ static const struct wire_pipeline_metrics counted = { .pipeline_name = "p", .gro
                                                       .missing = 2, .health = &health, .health_count = 1 };
 static const struct wire_heartbeat heartbeat = { .events_processed = 9, .pipelines_running = 1, .pipelines = &counted, .pipelines_count = 1 };
 
-TEST(the_newest_heartbeat_of_each_worker_counts)
+TEST(totals_use_the_latest_heartbeat_of_each_worker)
 {
     struct telemetry telemetry = { 0 };
     telemetry_heartbeat(&telemetry, "w-1", 1, &heartbeat, 10);
@@ -27,7 +28,7 @@ TEST(the_newest_heartbeat_of_each_worker_counts)
     telemetry_free(&telemetry);
 }
 
-/* p runs on w-1; w-2, which had it before, told of it too. */
+/* Sets up the workers w-1 and w-2 and deploys pipeline p on w-1. */
 static const struct instance *deploy(struct state *state)
 {
     state_init(state);
@@ -37,7 +38,7 @@ static const struct instance *deploy(struct state *state)
     return group_instance(control_group(state->control, "grp"), "p");
 }
 
-TEST(a_pipeline_counts_where_it_is_now)
+TEST(pipeline_metrics_come_from_its_current_worker)
 {
     struct telemetry telemetry = { 0 };
     struct state state;
@@ -54,7 +55,7 @@ TEST(a_pipeline_counts_where_it_is_now)
     state_free(&state);
 }
 
-TEST(a_row_changes_with_its_counters_and_not_because_time_passes)
+TEST(row_revision_ignores_elapsed_time)
 {
     struct telemetry telemetry = { 0 };
     struct state state;
@@ -94,7 +95,7 @@ static void hear(void *arg, struct text message)
     json_free(root);
 }
 
-TEST(other_coordinators_hear_all_of_it_in_small_messages)
+TEST(export_sends_all_local_rows_in_bounded_messages)
 {
     struct telemetry telemetry = { 0 };
     struct heard heard = { 0 };
@@ -104,7 +105,8 @@ TEST(other_coordinators_hear_all_of_it_in_small_messages)
     struct wire_heartbeat big = { .pipelines = &one, .pipelines_count = 1 };
     const struct instance *instance = deploy(&state);
     telemetry_heartbeat(&telemetry, "w-1", 1, &heartbeat, 10);
-    telemetry_heartbeat(&telemetry, "w-2", 2, &heartbeat, 10);         /* its own coordinator tells that */
+    /* w-2 is connected to coordinator 2, so coordinator 1 does not export it. */
+    telemetry_heartbeat(&telemetry, "w-2", 2, &heartbeat, 10);
     one.pipeline_name = name;
     for (int i = 0; i < 5000; i++) {
         snprintf(name, sizeof name, "p%d", i);
@@ -121,7 +123,7 @@ TEST(other_coordinators_hear_all_of_it_in_small_messages)
     state_free(&state);
 }
 
-TEST(a_worker_that_the_state_does_not_have_is_forgotten)
+TEST(unknown_workers_are_pruned)
 {
     struct telemetry telemetry = { 0 };
     struct state state;
@@ -137,7 +139,7 @@ TEST(a_worker_that_the_state_does_not_have_is_forgotten)
     state_free(&state);
 }
 
-TEST(the_rate_is_what_came_between_two_samples)
+TEST(event_rate_is_computed_between_two_samples)
 {
     struct telemetry telemetry = { 0 };
     telemetry_told(&telemetry, "w-1", 1, 100, 1, 1);
@@ -146,7 +148,8 @@ TEST(the_rate_is_what_came_between_two_samples)
     telemetry_told(&telemetry, "w-1", 1, 400, 1, 2);
     telemetry_sample(&telemetry, 3000);
     CHECK(telemetry.events_per_second == 150);
-    telemetry_told(&telemetry, "w-1", 1, 10, 1, 3);      /* the process is new: no negative rate */
+    /* A restart resets the counter, which must not produce a negative rate. */
+    telemetry_told(&telemetry, "w-1", 1, 10, 1, 3);
     telemetry_sample(&telemetry, 4000);
     CHECK(telemetry.events_per_second == 0);
     telemetry_free(&telemetry);

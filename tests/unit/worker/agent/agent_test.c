@@ -1,4 +1,4 @@
-/* The agent over real sockets: identifying, work, changing coordinators, REST, a clean end. */
+/* Tests the agent over real sockets: registration, assignments, coordinator failover, REST fallback and shutdown. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
@@ -46,7 +46,7 @@ static void scene_start(struct scene *scene)
 static void scene_free(struct scene *scene)
 {
     agent_close(scene->pipelines.agent, pipelines_on_closed, &scene->pipelines);
-    if (net_loop_run_until(scene->loop, &scene->pipelines.is_closed, TEST_PATIENCE_MS) != 0) test_fail(__FILE__, __LINE__, "the agent does not close");
+    if (net_loop_run_until(scene->loop, &scene->pipelines.is_closed, TEST_PATIENCE_MS) != 0) test_fail(__FILE__, __LINE__, "timed out waiting for the agent to close");
     net_loop_stop(scene->loop);
     net_loop_run(scene->loop);
     net_loop_close(scene->loop);
@@ -67,7 +67,7 @@ static bool has_metric(struct scene *scene, const char *line)
     return has_line;
 }
 
-/* How many times. */
+/* Returns how many times the fake coordinator received `line`. */
 static unsigned heard(struct peer *peer, const char *line)
 {
     unsigned count = 0;
@@ -75,7 +75,7 @@ static unsigned heard(struct peer *peer, const char *line)
     return count;
 }
 
-TEST(an_agent_identifies_runs_what_is_desired_and_reports_it)
+TEST(agent_identifies_starts_assignments_and_reports_status)
 {
     struct scene *scene = scene_new();
     struct peer *home = scene->peers[0];
@@ -93,13 +93,14 @@ TEST(an_agent_identifies_runs_what_is_desired_and_reports_it)
     CHECK(has_metric(scene, "perun_worker_assignments{state=\"running\"} 1\n"));
     CHECK(has_metric(scene, "perun_worker_reports_total{state=\"running\"} 1\n"));
     agent_stop(scene->pipelines.agent);
-    CHECK(peer_wait(home, "closed"));                    /* it has heard all that was sent */
+    /* After the close, the coordinator has received every heartbeat that was sent. */
+    CHECK(peer_wait(home, "closed"));
     (void)snprintf(heartbeats, sizeof heartbeats, "perun_worker_heartbeats_total{transport=\"ws\",result=\"ok\"} %u\n", heard(home, "Heartbeat\n"));
     CHECK(has_metric(scene, heartbeats));
     scene_free(scene);
 }
 
-TEST(a_lost_coordinator_is_replaced_and_told_what_runs)
+TEST(agent_fails_over_and_reports_its_running_pipelines)
 {
     struct scene *scene = scene_new();
     scene->peers[0]->desired = scene->peers[1]->desired = ONE;
@@ -114,7 +115,7 @@ TEST(a_lost_coordinator_is_replaced_and_told_what_runs)
     scene_free(scene);
 }
 
-TEST(an_address_of_all_interfaces_becomes_our_end_of_the_connection)
+TEST(wildcard_bind_advertises_the_local_socket_address)
 {
     struct scene *scene = scene_new();
     scene->bind = "0.0.0.0";
@@ -124,7 +125,7 @@ TEST(an_address_of_all_interfaces_becomes_our_end_of_the_connection)
     scene_free(scene);
 }
 
-TEST(what_cannot_be_run_is_reported_failed)
+TEST(start_error_is_reported_as_failed)
 {
     struct scene *scene = scene_new();
     scene->peers[0]->desired = BROKEN;
@@ -133,14 +134,14 @@ TEST(what_cannot_be_run_is_reported_failed)
     scene_free(scene);
 }
 
-TEST(a_refused_upgrade_means_rest_with_the_same_work)
+TEST(agent_runs_assignments_over_rest_if_the_upgrade_is_refused)
 {
     struct scene *scene = scene_new();
     scene->peers[0]->refuses_upgrade = scene->peers[1]->refuses_upgrade = true;
     scene->peers[0]->desired = ONE;
     scene_start(scene);
     CHECK(peer_wait(scene->peers[0], "POST /api/v1/cluster/workers/register\n"));
-    for (int i = 0; i < 2; i++) {                        /* between them it may try the upgrade again */
+    for (int i = 0; i < 2; i++) { /* The agent may retry the WebSocket upgrade between the two heartbeats. */
         CHECK(peer_wait(scene->peers[0], "POST /api/v1/cluster/workers/w-7/heartbeat\n"));
         CHECK(heard(scene->peers[0], "/register\n") == (i == 0));
         text_builder_clear(&scene->peers[0]->heard);
@@ -151,7 +152,7 @@ TEST(a_refused_upgrade_means_rest_with_the_same_work)
     scene_free(scene);
 }
 
-TEST(unreadable_messages_change_nothing)
+TEST(invalid_messages_are_ignored)
 {
     struct scene *scene = scene_new();
     scene->peers[0]->desired = ONE;
@@ -165,7 +166,7 @@ TEST(unreadable_messages_change_nothing)
     scene_free(scene);
 }
 
-TEST(a_stop_ends_everything_in_order)
+TEST(agent_shuts_down_gracefully)
 {
     struct scene *scene = scene_new();
     scene->peers[0]->desired = ONE;

@@ -1,4 +1,4 @@
-/* Limits of memory as the kernel writes them, and the nearest of them. */
+/* Tests how the worker finds and parses its memory limits and selects the limit that is closest to being reached. */
 #include "worker/agent/memory_watch.h"
 
 #include "tests/unit/test.h"
@@ -13,7 +13,7 @@ static void check_path(const char *groups, bool is_v1, const char *expected)
     text_builder_free(&path);
 }
 
-TEST(the_file_of_the_limit_is_found_for_both_versions_of_control_groups)
+TEST(limit_file_is_found_for_cgroup_v1_and_v2)
 {
     static const char mixed[] = "9:name=systemd:/\n5:memory:/a/b\n1:cpu,cpuacct:/c\n0::/d\n";
     check_path(mixed, true, "/sys/fs/cgroup/memory/a/b/memory.limit_in_bytes");
@@ -25,7 +25,7 @@ TEST(the_file_of_the_limit_is_found_for_both_versions_of_control_groups)
     check_path("nonsense\n", false, NULL);
 }
 
-TEST(a_limit_is_a_number_below_what_stands_for_none)
+TEST(max_and_huge_values_mean_unlimited)
 {
     CHECK_INT(memory_limit_of("67108864\n"), 67108864);
     CHECK_INT(memory_limit_of("max\n"), 0);
@@ -35,7 +35,7 @@ TEST(a_limit_is_a_number_below_what_stands_for_none)
     CHECK_INT(memory_limit_of("1152921504606846976"), 0);
 }
 
-TEST(the_nearest_limit_counts)
+TEST(most_utilized_limit_is_reported)
 {
     static const char statm[] = "1000 100 50 10 0 500 0\n";
     struct memory_use use = memory_use_of(&(struct memory_limits){ .resident = 200 * PAGE }, statm, PAGE);
@@ -50,7 +50,7 @@ TEST(the_nearest_limit_counts)
     CHECK_INT(use.limit_bytes, 0);
 }
 
-TEST(this_process_uses_some_of_a_limit)
+TEST(memory_use_of_the_current_process_is_measured)
 {
     struct memory_use use = memory_use_now(&(struct memory_limits){ .resident = UINT64_C(1) << 40 });
     CHECK(use.limit_bytes == UINT64_C(1) << 40 && use.used_bytes > 100 * 1024);

@@ -1,10 +1,11 @@
+/* Implements the fake coordinator and pipeline host for the agent tests. See peer.h. */
 #include "tests/unit/worker/agent/peer.h"
 
 #include <stdlib.h>
 
 #include "common/base/mem.h"
 
-/* ---- coordinator ---- */
+/* ---- Fake coordinator ---- */
 static void hear(struct peer *peer, const char *line)
 {
     text_append_format(&peer->heard, "%s\n", line);
@@ -117,11 +118,11 @@ bool peer_wait(struct peer *peer, const char *wanted)
     peer->wanted = wanted;
     peer->has_wanted = strstr(text_builder_cstr(&peer->heard), wanted) != NULL;
     bool is_heard = net_loop_run_until(peer->loop, &peer->has_wanted, TEST_PATIENCE_MS) == 0;
-    if (!is_heard) test_fail(__FILE__, __LINE__, "not heard: %s; heard:\n%s", wanted, text_builder_cstr(&peer->heard));
+    if (!is_heard) test_fail(__FILE__, __LINE__, "timed out waiting for: %s\nreceived:\n%s", wanted, text_builder_cstr(&peer->heard));
     return is_heard;
 }
 
-/* ---- pipelines ---- */
+/* ---- Fake pipeline host ---- */
 static void report_later(void *arg)
 {
     struct pipelines *p = arg;

@@ -1,5 +1,5 @@
-/* The other end of an agent under test: a coordinator made of a real HTTP server on a free loopback port, that writes down what it
- * hears and answers as a script says; and the pipelines, which do as they are told at once. */
+/* Test doubles for the agent tests. `struct peer` is a fake coordinator on a loopback port that records messages and
+ * sends scripted responses. `struct pipelines` is a fake pipeline host that completes every command immediately. */
 #pragma once
 
 #include "common/base/rng.h"
@@ -13,29 +13,29 @@ struct peer {
     struct http_server *server;
     struct http_handler handler;
     struct websocket_handler socket_handler;
-    struct websocket *socket;                /* the last one accepted; NULL when it has closed */
-    struct text_builder heard;               /* "Identify\nReport p 1 running\n.."; REST: "POST /path\n" */
+    struct websocket *socket; /* The most recently accepted socket, or NULL after it closes. */
+    struct text_builder heard; /* One line per received message, such as "Report p 1 running" or "POST /path". */
     bool refuses_upgrade;
     char url[64];
-    char key[64];                            /* x-api-key of the last request */
-    char address[128];                       /* of the last Identify or register */
-    unsigned close_code;                     /* of the last socket */
-    const char *desired;                     /* sent after each Identify, or put into the answer of a heartbeat */
+    char key[64]; /* The x-api-key header of the last request. */
+    char address[128]; /* The worker address in the last Identify message. */
+    unsigned close_code; /* Close code of the last socket. */
+    const char *desired; /* Assignments in JSON, sent after each Identify and in REST heartbeat responses. */
     bool is_waited_for;
     const char *wanted;
-    bool has_wanted;                         /* `wanted` was heard */
+    bool has_wanted; /* True once `received` contains `expected`. */
 };
 
 struct peer *peer_new(struct net_loop *loop);
 void peer_free(struct peer *peer);
 void peer_send(struct peer *peer, const char *message);
-/* Until `wanted` stands in what was heard; false after 5 s. */
+/* Runs the loop until peer->received contains `expected`. Fails the test and returns false after TEST_TIMEOUT_MS. */
 bool peer_wait(struct peer *peer, const char *wanted);
 
 struct pipelines {
     struct net_loop *loop;
     struct agent *agent;
-    struct text_builder told;                /* "run p 1\nend p 1\n.." */
+    struct text_builder told; /* One line per call from the agent, such as "run p 1". */
     char id[64];
     uint64_t epoch;
     enum run_state state;

@@ -1,4 +1,4 @@
-/* Connecting, staying connected, moving between coordinators. */
+/* Tests how the session connects, detects dead connections and switches between coordinators. */
 #include "tests/unit/worker/agent/session_run.h"
 
 static struct run *connected(const char *urls)
@@ -9,7 +9,7 @@ static struct run *connected(const char *urls)
     return run;
 }
 
-TEST(it_dials_home_and_identifies)
+TEST(session_connects_to_the_home_coordinator_and_identifies)
 {
     struct run *run = run_new("http://c1/ http://c2");
     CHECK_TRACE(run, "[0] dial 1 http://c1\n");
@@ -26,12 +26,12 @@ TEST(it_dials_home_and_identifies)
     run_free(run);
 }
 
-TEST(without_any_coordinator_it_tries_all_then_waits_doubling_to_a_second)
+TEST(session_tries_all_coordinators_then_backs_off_up_to_one_second)
 {
     struct run *run = run_new("http://c1 http://c2");
     run_closed(run, 1, 1006, 0);
     run_closed(run, 2, 1006, 0);
-    CHECK_TRACE(run, "[0] dial 1 http://c1\n[0] dial 2 http://c2\n[0] log-unreachable (no coordinator answers)\n");
+    CHECK_TRACE(run, "[0] dial 1 http://c1\n[0] dial 2 http://c2\n[0] log-unreachable (no coordinator responds)\n");
     uint64_t waits_max[] = { 200, 400, 800, 1000, 1000 };
     uint32_t link = 2;
     for (size_t i = 0; i < ARRAY_COUNT(waits_max); i++) {
@@ -44,12 +44,12 @@ TEST(without_any_coordinator_it_tries_all_then_waits_doubling_to_a_second)
     run_free(run);
 }
 
-TEST(coordinators_without_a_leader_are_asked_again_and_never_by_rest)
+TEST(leaderless_coordinators_are_retried_without_rest_fallback)
 {
     struct run *run = run_new("http://c1 http://c2");
     run_closed(run, 1, 1006, 421);
     run_closed(run, 2, 1006, 0);
-    CHECK_TRACE(run, "[0] dial 1 http://c1\n[0] dial 2 http://c2\n[0] log-unreachable (no coordinator that answers has a leader)\n");
+    CHECK_TRACE(run, "[0] dial 1 http://c1\n[0] dial 2 http://c2\n[0] log-unreachable (no reachable coordinator has a leader)\n");
     for (uint32_t link = 3; link < 20; link += 2) {
         run_until_ms(run, session_wakeup_ms(run->session));
         run_closed(run, link, 1006, 421);
@@ -59,7 +59,7 @@ TEST(coordinators_without_a_leader_are_asked_again_and_never_by_rest)
     run_free(run);
 }
 
-TEST(a_heartbeat_an_interval_and_a_ping_when_nothing_else_is_sent)
+TEST(session_sends_periodic_heartbeats_and_pings_when_idle)
 {
     struct run *run = connected("http://c1");
     for (uint64_t ms = 200; ms <= 1400; ms += 200) {
@@ -72,7 +72,7 @@ TEST(a_heartbeat_an_interval_and_a_ping_when_nothing_else_is_sent)
     run_free(run);
 }
 
-TEST(silence_of_four_intervals_ends_the_connection)
+TEST(connection_closes_after_four_silent_ping_intervals)
 {
     struct run *run = connected("http://c1 http://c2");
     run_until_ms(run, 100);
@@ -83,7 +83,7 @@ TEST(silence_of_four_intervals_ends_the_connection)
     run_free(run);
 }
 
-TEST(a_lost_connection_is_replaced_by_the_next_url_then_by_learnt_ones)
+TEST(session_reconnects_to_discovered_coordinators_in_order)
 {
     struct run *run = connected("http://c1");
     run->now_ms = 10;
@@ -96,7 +96,7 @@ TEST(a_lost_connection_is_replaced_by_the_next_url_then_by_learnt_ones)
     run_free(run);
 }
 
-TEST(the_link_is_down_only_after_a_whole_round_failed)
+TEST(link_is_down_only_after_all_coordinators_fail)
 {
     struct run *run = connected("http://c1 http://c2 http://c3");
     run_closed(run, 1, 1001, 0);
@@ -104,12 +104,12 @@ TEST(the_link_is_down_only_after_a_whole_round_failed)
     run_closed(run, 3, 1006, 0);
     run_clear(run);
     run_closed(run, 4, 1006, 0);
-    CHECK_TRACE(run, "[0] log-unreachable (no coordinator answers)\n[0] link-down\n");
+    CHECK_TRACE(run, "[0] log-unreachable (no coordinator responds)\n[0] link-down\n");
     CHECK_INT(session_look(run->session).transport, SESSION_TRANSPORT_NONE);
     run_free(run);
 }
 
-TEST(away_from_home_it_probes_and_moves_back_new_socket_first)
+TEST(session_returns_home_before_closing_the_old_socket)
 {
     struct run *run = connected("http://c1");
     run_closed(run, 1, 1006, 0);
@@ -135,14 +135,14 @@ TEST(away_from_home_it_probes_and_moves_back_new_socket_first)
     CHECK_STR(session_look(run->session).coordinator, "http://c2");
     run->now_ms = 10020;
     run_frame(run, 3, DESIRED("5", ASSIGNMENT("p", "1")));
-    CHECK_TRACE(run, "[10020] close 2 1001 (moved home)\n[10020] log-identified http://c1\n[10020] run p 1\n");
+    CHECK_TRACE(run, "[10020] close 2 1001 (switched to the home coordinator)\n[10020] log-identified http://c1\n[10020] run p 1\n");
     run_closed(run, 2, 4001, 0);
     CHECK_TRACE(run, "");
     CHECK_STR(session_look(run->session).coordinator, "http://c1");
     run_free(run);
 }
 
-TEST(a_home_that_does_not_take_the_worker_is_left_again)
+TEST(return_home_is_abandoned_if_home_goes_silent)
 {
     struct run *run = connected("http://c1");
     run_closed(run, 1, 1006, 0);
@@ -159,7 +159,7 @@ TEST(a_home_that_does_not_take_the_worker_is_left_again)
     run_free(run);
 }
 
-TEST(an_old_connection_superseded_by_the_one_home_is_no_loss)
+TEST(superseded_error_during_the_return_home_is_harmless)
 {
     struct run *run = connected("http://c1");
     run_closed(run, 1, 1006, 0);
@@ -173,7 +173,7 @@ TEST(an_old_connection_superseded_by_the_one_home_is_no_loss)
     run_free(run);
 }
 
-TEST(a_connection_lost_on_the_way_home_goes_on_with_the_new_one)
+TEST(return_home_continues_if_the_old_connection_closes)
 {
     struct run *run = connected("http://c1");
     run_closed(run, 1, 1006, 0);
@@ -187,7 +187,7 @@ TEST(a_connection_lost_on_the_way_home_goes_on_with_the_new_one)
     run_free(run);
 }
 
-TEST(no_acknowledgement_in_time_means_the_next_coordinator)
+TEST(identify_timeout_moves_to_the_next_coordinator)
 {
     struct run *run = run_new("http://c1 http://c2");
     run_opened(run, 1);
@@ -197,7 +197,7 @@ TEST(no_acknowledgement_in_time_means_the_next_coordinator)
     run_free(run);
 }
 
-TEST(a_bye_is_already_the_close)
+TEST(bye_message_closes_the_connection)
 {
     struct run *run = connected("http://c1 http://c2");
     run_frame(run, 1, "{\"type\":\"Bye\",\"code\":1001,\"message\":\"going away\"}");
@@ -207,7 +207,7 @@ TEST(a_bye_is_already_the_close)
     run_free(run);
 }
 
-TEST(a_stale_clock_at_first_is_corrected)
+TEST(stale_incarnation_is_raised_on_first_identify)
 {
     struct run *run = run_new("http://c1");
     run_opened(run, 1);
@@ -218,7 +218,7 @@ TEST(a_stale_clock_at_first_is_corrected)
     run_free(run);
 }
 
-TEST(a_stale_clock_is_corrected_even_after_an_acknowledgement)
+TEST(stale_incarnation_is_raised_after_identify_ack)
 {
     struct run *run = connected("http://c1");
     run_frame(run, 1, "{\"type\":\"Error\",\"message\":\"old\",\"code\":\"stale_incarnation\",\"incarnation\":500}");
@@ -229,7 +229,7 @@ TEST(a_stale_clock_is_corrected_even_after_an_acknowledgement)
     run_free(run);
 }
 
-TEST(a_process_superseded_by_a_newer_one_stops_everything_and_exits_5)
+TEST(superseded_worker_stops_pipelines_and_exits_with_status_5)
 {
     struct run *run = connected("http://c1");
     run_frame(run, 1, DESIRED("5", ASSIGNMENT("p", "1")));
@@ -237,14 +237,14 @@ TEST(a_process_superseded_by_a_newer_one_stops_everything_and_exits_5)
     run_opened(run, 2);
     run_clear(run);
     run_frame(run, 2, "{\"type\":\"Error\",\"message\":\"old\",\"code\":\"stale_incarnation\",\"incarnation\":500}");
-    CHECK_TRACE(run, "[0] log-superseded http://c1 (another process runs with this worker id)\n[0] end p 1\n");
+    CHECK_TRACE(run, "[0] log-superseded http://c1 (another process is running with this worker id)\n[0] end p 1\n");
     run_instance(run, "p", 1, RUN_STOPPED, false);
     CHECK_TRACE(run, "[0] close 2 1001 (going away)\n[0] exit 5\n");
     CHECK(session_wakeup_ms(run->session) == UINT64_MAX);
     run_free(run);
 }
 
-TEST(a_deleted_worker_stops_everything_and_exits_5)
+TEST(deleted_worker_stops_pipelines_and_exits_with_status_5)
 {
     struct run *run = connected("http://c1");
     run_frame(run, 1, DESIRED("5", ASSIGNMENT("p", "1")));
@@ -256,7 +256,7 @@ TEST(a_deleted_worker_stops_everything_and_exits_5)
     run_free(run);
 }
 
-TEST(a_stop_reports_what_it_stops_and_says_goodbye)
+TEST(shutdown_reports_stopped_pipelines_before_closing)
 {
     struct run *run = connected("http://c1");
     run_frame(run, 1, DESIRED("5", ASSIGNMENT("p", "1") "," ASSIGNMENT("q", "2")));
@@ -270,19 +270,19 @@ TEST(a_stop_reports_what_it_stops_and_says_goodbye)
     run_free(run);
 }
 
-TEST(a_refused_key_is_said_and_tried_again)
+TEST(rejected_api_key_is_logged_and_retried)
 {
     struct run *run = run_new("http://c1");
     run_clear(run);
     run_closed(run, 1, 1006, 401);
     CHECK_TRACE(run, "[0] log-refused http://c1 (the coordinator does not accept the API key)\n"
-                     "[0] log-unreachable (no coordinator answers)\n");
+                     "[0] log-unreachable (no coordinator responds)\n");
     run_until_ms(run, 200);
     CHECK(strstr(text_builder_cstr(&run->trace), "dial 2 http://c1") != NULL);
     run_free(run);
 }
 
-TEST(a_pulse_is_a_heartbeat_at_once_and_the_next_one_follows_in_its_time)
+TEST(immediate_heartbeat_restarts_the_heartbeat_interval)
 {
     struct run *run = run_new("http://c1 http://c2");
     run_ack(run, 1);

@@ -1,4 +1,4 @@
-/* Whatever happens in whatever order: a session keeps its promises. Random events from seeds; a failure prints its seed. */
+/* Checks the session's invariants under random sequences of events. A failure prints the seed that reproduces it. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
@@ -15,10 +15,10 @@ struct world {
     struct rng rng;
     uint64_t now_ms;
     uint64_t seed;
-    uint32_t links[64];                  /* dialled and not closed yet */
+    uint32_t links[64]; /* Ids of the connections that are connecting or open. */
     uint32_t links_count;
     uint64_t index;
-    uint64_t epochs[PIPELINES];          /* highest started */
+    uint64_t epochs[PIPELINES]; /* Highest epoch started for each pipeline. */
     bool has_call;
     bool is_ended;
     bool is_broken;
@@ -42,24 +42,24 @@ static void check_run(struct world *w, const struct run_assignment *assignment)
 {
     for (int i = 0; i < PIPELINES; i++) {
         if (strcmp(ids[i], assignment->pipeline_id) != 0) continue;
-        if (assignment->epoch <= w->epochs[i]) broken(w, "an epoch starts once and never falls");
+        if (assignment->epoch <= w->epochs[i]) broken(w, "a pipeline was started with a repeated or lower epoch");
         w->epochs[i] = assignment->epoch;
     }
 }
 
 static void check_effect(struct world *w, const struct session_effect *effect)
 {
-    if (w->is_ended) broken(w, "nothing follows the end");
+    if (w->is_ended) broken(w, "the session produced an effect after exiting");
     switch (effect->kind) {
     case SESSION_EFFECT_DIAL:
         w->links[w->links_count++] = effect->link;
-        if (w->links_count > 2) broken(w, "at most two sockets at once");
+        if (w->links_count > 2) broken(w, "more than two sockets are open");
         return;
     case SESSION_EFFECT_CLOSE: link_gone(w, effect->link); return;
     case SESSION_EFFECT_RUN: check_run(w, effect->assignment); return;
     case SESSION_EFFECT_REGISTER:
     case SESSION_EFFECT_HEARTBEAT:
-        if (w->has_call) broken(w, "one call at once");
+        if (w->has_call) broken(w, "more than one REST request is in flight");
         w->has_call = true;
         return;
     case SESSION_EFFECT_EXIT: w->is_ended = true; return;
@@ -169,7 +169,7 @@ static void pass_time(struct world *w)
         if (wakeup_ms > w->now_ms) w->now_ms = wakeup_ms;
         step(w, (struct session_event){ .kind = SESSION_TICK });
         if (ticks > 100) {
-            broken(w, "time goes on");
+            broken(w, "the wake-up time does not advance");
             return;
         }
     }
@@ -179,7 +179,7 @@ static void pass_time(struct world *w)
 static void check_at_rest(struct world *w)
 {
     bool is_alive = w->links_count > 0 || w->has_call || session_wakeup_ms(w->session) != UINT64_MAX;
-    if (!w->is_ended && !is_alive) broken(w, "a session always has something to wait for");
+    if (!w->is_ended && !is_alive) broken(w, "the session is stuck with no connection, request or timer");
 }
 
 static bool survives(uint64_t seed)
@@ -202,13 +202,13 @@ static bool survives(uint64_t seed)
     if (!w.is_ended) step(&w, (struct session_event){ .kind = SESSION_STOP });
     w.now_ms += 3000;
     if (!w.is_ended) step(&w, (struct session_event){ .kind = SESSION_TICK });
-    if (!w.is_ended) broken(&w, "a stop ends within its deadline");
+    if (!w.is_ended) broken(&w, "shutdown did not finish before its deadline");
     session_free(w.session);
     session_effects_free(&w.effects);
     return !w.is_broken;
 }
 
-TEST(a_session_keeps_its_promises_in_any_order_of_events)
+TEST(session_invariants_hold_for_random_event_sequences)
 {
     for (uint64_t seed = 1; seed <= 500; seed++)
         if (!survives(seed)) return;

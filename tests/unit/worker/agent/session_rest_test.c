@@ -1,4 +1,4 @@
-/* The fallback to REST, and the way back to WebSocket. */
+/* Tests the session's fallback to REST and its return to WebSocket. */
 #include "tests/unit/worker/agent/session_run.h"
 
 #include <stdlib.h>
@@ -32,7 +32,7 @@ TEST(a_refused_upgrade_falls_back_to_rest)
 {
     struct run *run = run_new("http://c1");
     run_closed(run, 1, 1006, 404);
-    CHECK_TRACE(run, "[0] dial 1 http://c1\n[0] log-unreachable (no WebSocket is accepted)\n[0] register http://c1 Identify 100\n");
+    CHECK_TRACE(run, "[0] dial 1 http://c1\n[0] log-unreachable (no coordinator accepts a WebSocket connection)\n[0] register http://c1 Identify 100\n");
     registered(run, 201, NULL, 0);
     CHECK_TRACE(run, "[0] log-registered http://c1\n[0] link-up\n");
     CHECK_INT(session_look(run->session).transport, SESSION_TRANSPORT_REST);
@@ -41,7 +41,7 @@ TEST(a_refused_upgrade_falls_back_to_rest)
     run_free(run);
 }
 
-TEST(the_answer_brings_work_and_the_next_heartbeat_reports_it)
+TEST(assignment_from_a_heartbeat_response_is_started_and_reported)
 {
     struct run *run = on_rest();
     run_until_ms(run, 0);
@@ -58,7 +58,7 @@ TEST(the_answer_brings_work_and_the_next_heartbeat_reports_it)
     run_free(run);
 }
 
-TEST(websocket_is_tried_again_after_a_second_doubling_to_4_and_wins)
+TEST(websocket_is_retried_with_backoff_and_replaces_rest)
 {
     static const uint64_t expected[] = { 1000, 3000, 7000, 11000, 15000 };
     struct run *run = on_rest();
@@ -79,7 +79,7 @@ TEST(websocket_is_tried_again_after_a_second_doubling_to_4_and_wins)
     run_free(run);
 }
 
-TEST(an_unknown_worker_registers_again_and_a_failure_goes_back_to_dialling)
+TEST(rest_registers_again_on_404_and_reconnects_on_failure)
 {
     struct run *run = on_rest();
     run_until_ms(run, 0);
@@ -97,7 +97,7 @@ TEST(an_unknown_worker_registers_again_and_a_failure_goes_back_to_dialling)
     run_free(run);
 }
 
-TEST(a_deleted_or_superseded_process_exits_5)
+TEST(deleted_or_superseded_rest_worker_exits_with_status_5)
 {
     struct run *run = on_rest();
     run_until_ms(run, 0);
@@ -109,11 +109,11 @@ TEST(a_deleted_or_superseded_process_exits_5)
     run_until_ms(run, 0);
     run_clear(run);
     answered(run, 409, NULL);
-    CHECK_TRACE(run, "[0] log-superseded http://c1 (another process runs with this worker id)\n[0] exit 5\n");
+    CHECK_TRACE(run, "[0] log-superseded http://c1 (another process is running with this worker id)\n[0] exit 5\n");
     run_free(run);
 }
 
-TEST(a_stale_clock_is_corrected_over_rest_too)
+TEST(stale_incarnation_is_raised_over_rest)
 {
     struct run *run = run_new("http://c1");
     run_closed(run, 1, 1006, 404);
@@ -123,7 +123,7 @@ TEST(a_stale_clock_is_corrected_over_rest_too)
     run_free(run);
 }
 
-TEST(unreachable_coordinators_are_tried_by_rest_only_after_five_rounds)
+TEST(rest_is_tried_after_five_rounds_of_connection_failures)
 {
     struct run *run = run_new("http://c1");
     for (uint32_t link = 1; link <= 4; link++) {
@@ -149,8 +149,8 @@ static void mark_told(const struct run *run, bool told[MANY])
     }
 }
 
-/* 2,000 instances whose errors fill eight megabytes. */
-TEST(a_mass_of_instances_is_told_in_several_heartbeats)
+/* The error messages of the 2,000 instances total 8 MB, which is too much for one heartbeat. */
+TEST(many_instances_are_reported_across_several_heartbeats)
 {
     struct run *run = on_rest();
     struct run_assignment assignments[MANY];

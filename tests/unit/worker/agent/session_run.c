@@ -1,3 +1,4 @@
+/* Implements the session test driver. See session_run.h. */
 #include "tests/unit/worker/agent/session_run.h"
 
 #include <stdlib.h>
@@ -77,7 +78,7 @@ void run_until_ms(struct run *run, uint64_t ms)
         if (wakeup_ms > run->now_ms) run->now_ms = wakeup_ms;
         run_event(run, (struct session_event){ .kind = SESSION_TICK });
         if (session_wakeup_ms(run->session) <= wakeup_ms) {
-            test_fail(__FILE__, __LINE__, "a tick at %llu leaves itself due", (unsigned long long)wakeup_ms);
+            test_fail(__FILE__, __LINE__, "the tick at %llu ms did not advance the wake-up time", (unsigned long long)wakeup_ms);
             return;
         }
     }

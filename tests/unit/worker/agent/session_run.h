@@ -1,4 +1,4 @@
-/* A session under test: every event at a virtual time, every effect as one line of the trace. */
+/* Drives a session with a virtual clock and records each effect as one line of a trace. */
 #pragma once
 
 #include "tests/unit/test.h"
@@ -12,10 +12,10 @@ struct run {
     uint64_t now_ms;
 };
 
-/* urls: separated by blanks. */
+/* Starts a session. `urls` is a space-separated list of coordinator URLs. */
 struct run *run_new(const char *urls);
 void run_free(struct run *run);
-/* Without events: time passes and due ticks happen until `ms`. */
+/* Advances the virtual clock to `ms` and delivers every tick that becomes due. */
 void run_until_ms(struct run *run, uint64_t ms);
 void run_event(struct run *run, struct session_event event);
 void run_opened(struct run *run, uint32_t link);

@@ -1,4 +1,5 @@
-/* Desired, Assign, Revoke and Report: level-triggered, by epoch and index. */
+/* Tests how the session applies Desired, Assign and Revoke commands by epoch and Raft index, and how it reports
+ * status. */
 #include "tests/unit/worker/agent/session_run.h"
 
 #include <stdio.h>
@@ -20,7 +21,7 @@ static struct run *running(void)
     return run;
 }
 
-TEST(what_is_desired_starts_and_what_is_not_stops)
+TEST(desired_set_starts_new_pipelines_and_stops_missing_ones)
 {
     struct run *run = connected();
     run_frame(run, 1, DESIRED("5", ASSIGNMENT("p", "2") "," ASSIGNMENT("q", "1")));
@@ -34,7 +35,7 @@ TEST(what_is_desired_starts_and_what_is_not_stops)
     run_free(run);
 }
 
-TEST(a_desired_set_may_come_in_parts)
+TEST(desired_set_can_span_several_messages)
 {
     struct run *run = running();
     run_frame(run, 1, DESIRED_PART("6", ASSIGNMENT("q", "1")));
@@ -48,8 +49,8 @@ TEST(a_desired_set_may_come_in_parts)
     run_free(run);
 }
 
-/* It was deleted while no order could come: its broker session ends all the same. */
-TEST(what_nobody_runs_any_more_ends_as_undeployed)
+/* The worker missed the Revoke for a deleted pipeline. The pipeline's broker session must still be deleted. */
+TEST(deleted_pipeline_is_stopped_as_undeployed)
 {
     struct run *run = running();
     run_frame(run, 1, ASSIGN("6", ASSIGNMENT("q", "1")));
@@ -59,8 +60,8 @@ TEST(what_nobody_runs_any_more_ends_as_undeployed)
     run_free(run);
 }
 
-/* An older state does not know it yet. */
-TEST(an_older_state_undeploys_nothing)
+/* The desired set at index 6 predates the assignment of q at index 7. */
+TEST(stale_desired_set_does_not_undeploy_a_newer_assignment)
 {
     struct run *run = running();
     run_frame(run, 1, ASSIGN("7", ASSIGNMENT("q", "1")));
@@ -72,8 +73,8 @@ TEST(an_older_state_undeploys_nothing)
     run_free(run);
 }
 
-/* Its own cluster may go on with the pipeline, and with its session. */
-TEST(another_cluster_undeploys_nothing)
+/* The original cluster may still need the pipeline's broker session. */
+TEST(different_cluster_does_not_undeploy_pipelines)
 {
     struct run *run = running();
     run_closed(run, 1, 1006, 0);
@@ -100,7 +101,7 @@ TEST(older_indices_and_epochs_are_ignored)
     run_free(run);
 }
 
-TEST(a_higher_epoch_starts_anew_and_late_news_of_the_lower_are_dropped)
+TEST(higher_epoch_restarts_the_pipeline_and_old_reports_are_dropped)
 {
     struct run *run = running();
     run_frame(run, 1, ASSIGN("6", ASSIGNMENT("p", "3")));
@@ -110,7 +111,7 @@ TEST(a_higher_epoch_starts_anew_and_late_news_of_the_lower_are_dropped)
     run_free(run);
 }
 
-TEST(a_revoked_instance_stops_and_its_epoch_never_comes_back)
+TEST(revoked_epoch_is_never_restarted)
 {
     struct run *run = running();
     run_frame(run, 1, REVOKE("6", "p", "2"));
@@ -127,7 +128,7 @@ TEST(a_revoked_instance_stops_and_its_epoch_never_comes_back)
     run_free(run);
 }
 
-TEST(an_instance_on_hold_is_confirmed_only_when_the_hold_is_over)
+TEST(paused_assignment_is_confirmed_only_when_resumed)
 {
     struct run *run = connected();
     run_frame(run, 1, DESIRED("5", HELD("p", "2")));
@@ -142,7 +143,7 @@ TEST(an_instance_on_hold_is_confirmed_only_when_the_hold_is_over)
     run_free(run);
 }
 
-TEST(a_new_coordinator_is_told_everything)
+TEST(new_coordinator_receives_the_status_of_every_instance)
 {
     struct run *run = running();
     run_frame(run, 1, ASSIGN("6", ASSIGNMENT("q", "1")));
@@ -160,7 +161,7 @@ TEST(a_new_coordinator_is_told_everything)
     run_free(run);
 }
 
-TEST(without_a_coordinator_everything_goes_on)
+TEST(pipelines_keep_running_without_a_coordinator)
 {
     struct run *run = running();
     run_closed(run, 1, 1006, 0);
@@ -169,12 +170,12 @@ TEST(without_a_coordinator_everything_goes_on)
     run_closed(run, 4, 1006, 0);
     run_until_ms(run, 20);
     CHECK_TRACE(run, "[0] log-disconnected http://c1 (connection closed)\n[0] dial 2 http://c2\n[0] dial 3 http://c3\n[0] dial 4 http://c1\n"
-                     "[0] log-unreachable (no coordinator answers)\n[0] link-down\n");
+                     "[0] log-unreachable (no coordinator responds)\n[0] link-down\n");
     CHECK_INT(session_look(run->session).instances[RUN_RUNNING], 1);
     run_free(run);
 }
 
-TEST(an_instance_that_waits_for_confirmation_asks_until_it_is_confirmed)
+TEST(confirmation_is_requested_until_it_arrives)
 {
     struct run *run = running();
     run_instance(run, "p", 2, RUN_STARTING, true);
@@ -188,7 +189,7 @@ TEST(an_instance_that_waits_for_confirmation_asks_until_it_is_confirmed)
     run_free(run);
 }
 
-TEST(a_fenced_instance_is_reported_and_runs_again_only_when_told)
+TEST(fenced_instance_is_reported_and_restarts_when_reassigned)
 {
     struct run *run = running();
     run_instance(run, "p", 2, RUN_FENCED, false);
@@ -211,14 +212,14 @@ TEST(another_cluster_resets_indices_and_epochs)
     run_free(run);
 }
 
-/* ---- orders that overtake each other ---- */
+/* ---- Reordered commands ---- */
 #define ORDERS 5
 
 static void play(struct run *run, const char *const *orders, const uint32_t *at)
 {
     for (uint32_t i = 0; i < ORDERS; i++) {
         run_frame(run, 1, orders[at[i]]);
-        run_frame(run, 1, orders[at[i]]);                  /* and each comes twice */
+        run_frame(run, 1, orders[at[i]]); /* Deliver each command twice. */
     }
 }
 
@@ -234,8 +235,9 @@ static bool next_permutation(uint32_t *at)
     return true;
 }
 
-/* The last order about each pipeline counts: p stays at 2, q ends, r runs at 4, s ends with the set that lacks it or never began. */
-TEST(orders_in_any_sequence_and_doubled_come_to_the_same)
+/* For each pipeline, the command with the highest index wins. p, r and t keep running. q and s are either stopped or
+ * never started. */
+TEST(reordered_and_duplicated_commands_converge)
 {
     static const char *const orders[ORDERS] = { DESIRED("6", ASSIGNMENT("p", "2") "," ASSIGNMENT("q", "1")), ASSIGN("7", ASSIGNMENT("r", "4")),
                                                 REVOKE("8", "q", "1"), ASSIGN("5", ASSIGNMENT("s", "1")), ASSIGN("9", ASSIGNMENT("t", "2")) };
@@ -252,14 +254,15 @@ TEST(orders_in_any_sequence_and_doubled_come_to_the_same)
                         strstr(text_builder_cstr(&run->trace), "run r 4") != NULL && strstr(text_builder_cstr(&run->trace), "end r") == NULL &&
                         strstr(text_builder_cstr(&run->trace), "run t 2") != NULL && strstr(text_builder_cstr(&run->trace), "end t") == NULL;
         CHECK_STR(is_right ? "" : what, "");
-        if (sequences == 0) CHECK_INT(view.stale_orders, 2);       /* s of index 5 behind the whole set of index 6 */
+        /* The Assign of s at index 5 is stale because the full set at index 6 arrived first. */
+        if (sequences == 0) CHECK_INT(view.stale_orders, 2);
         run_free(run);
         sequences++;
     } while (next_permutation(at));
     CHECK_INT(sequences, 120);
 }
 
-TEST(orders_before_the_acknowledgement_are_counted_as_early)
+TEST(commands_before_identify_ack_are_ignored_and_counted)
 {
     struct run *run = run_new("http://c1 http://c2");
     run_event(run, (struct session_event){ .kind = SESSION_START });
@@ -277,8 +280,8 @@ TEST(orders_before_the_acknowledgement_are_counted_as_early)
     run_free(run);
 }
 
-/* A worker lives for months, and what it runs comes and goes. */
-TEST(what_stopped_long_ago_is_forgotten)
+/* A worker runs for months, so the records of stopped pipelines must not accumulate. */
+TEST(records_of_stopped_pipelines_expire)
 {
     struct run *run = running();
     size_t before = 0;
@@ -294,6 +297,6 @@ TEST(what_stopped_long_ago_is_forgotten)
     }
     CHECK(test_heap_bytes() < before + (1u << 18));
     run_frame(run, 1, ASSIGN("6", ASSIGNMENT("p", "1")));
-    CHECK_TRACE(run, "");                              /* what runs is not forgotten, and its epoch neither */
+    CHECK_TRACE(run, ""); /* The running pipeline's epoch has not expired, so the lower epoch is ignored. */
     run_free(run);
 }

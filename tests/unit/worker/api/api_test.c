@@ -1,4 +1,4 @@
-/* Every row of the worker's API, with good and bad input. */
+/* Tests the routes of the worker's REST API with valid and invalid requests. */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -41,7 +41,7 @@ TEST(pipelines_are_listed_in_pages)
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines?offset=x")), "400 invalid_parameter");
     rig_close(&rig);
 }
-TEST(answers_name_the_request_and_the_worker)
+TEST(responses_include_the_request_id_and_worker_id)
 {
     struct rig rig;
     rig_open(&rig, &(struct rig_options){ .is_managed = true });
@@ -56,7 +56,7 @@ TEST(answers_name_the_request_and_the_worker)
     rig_answer_free(&answer);
     rig_close(&rig);
 }
-TEST(paths_and_methods_that_do_not_exist_are_refused)
+TEST(unknown_paths_and_methods_are_rejected)
 {
     struct rig rig;
     rig_open(&rig, &(struct rig_options){ .is_managed = true });
@@ -74,7 +74,7 @@ TEST(paths_and_methods_that_do_not_exist_are_refused)
     rig_answer_free(&answer);
     rig_close(&rig);
 }
-TEST(the_key_is_asked_for_below_the_prefix_only)
+TEST(api_key_is_required_only_for_api_routes)
 {
     struct rig rig;
     rig_open(&rig, &(struct rig_options){ .is_managed = true, .api_key = "s3cret" });
@@ -94,7 +94,7 @@ TEST(the_key_is_asked_for_below_the_prefix_only)
     }
     rig_close(&rig);
 }
-TEST(readiness_follows_the_coordinator)
+TEST(readiness_depends_on_the_coordinator_connection)
 {
     struct rig rig;
     rig_open(&rig, &(struct rig_options){ .is_managed = true });
@@ -132,8 +132,8 @@ TEST(readiness_follows_the_coordinator)
     rig_close(&rig);
 }
 
-/* ---- standalone ---------------------------------------------------------------------------------------------------------- */
-TEST(a_managed_worker_takes_no_pipelines_by_hand)
+/* ---- Standalone mode ---- */
+TEST(managed_worker_rejects_direct_pipeline_changes)
 {
     struct rig rig;
     rig_open(&rig, &(struct rig_options){ .is_managed = true });
@@ -174,7 +174,7 @@ TEST(a_standalone_worker_creates_reloads_and_deletes)
     CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"py\",\"source\":\"" HOT "\"}")), "503 overloaded");
     rig_close(&rig);
 }
-TEST(bad_programs_and_names_change_nothing)
+TEST(invalid_deployments_are_rejected)
 {
     static const char *const cases[][2] = {
         { "{\"name\":\"px\",\"source\":\"stream A = \"}", "422 invalid_vpl" },
@@ -201,7 +201,7 @@ TEST(bad_programs_and_names_change_nothing)
     rig_close(&rig);
 }
 
-/* ---- checkpoints and numbers --------------------------------------------------------------------------------------------- */
+/* ---- Checkpoints and metrics ---- */
 #define EVENT "{\"event_type\":\"Reading\",\"fields\":{\"n\":11}}"
 static char *checkpoint_of(struct rig *rig)
 {
@@ -215,7 +215,7 @@ static char *checkpoint_of(struct rig *rig)
     rig_answer_free(&answer);
     return text_builder_take(&body);
 }
-TEST(a_checkpoint_has_what_the_operators_remember)
+TEST(checkpoint_restores_operator_state)
 {
     struct rig rig;
     rig_open(&rig, &(struct rig_options){ .is_managed = true });
@@ -247,7 +247,7 @@ TEST(a_checkpoint_has_what_the_operators_remember)
     free(unharmed);
     rig_close(&rig);
 }
-TEST(what_is_no_checkpoint_is_refused)
+TEST(invalid_checkpoints_are_rejected)
 {
     struct rig rig;
     rig_open(&rig, &(struct rig_options){ .is_managed = true });

@@ -1,4 +1,4 @@
-/* Injecting events, the rate limit, and the live log of a pipeline. */
+/* Tests event injection, its rate limit, and the streaming of a pipeline's outputs. */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -10,7 +10,7 @@
 #define EVENTS "/api/v1/pipelines/id-1/events"
 #define BATCH "/api/v1/pipelines/id-1/events-batch"
 
-TEST(an_event_is_injected_and_its_outputs_answered)
+TEST(injection_returns_the_outputs_of_the_event)
 {
     struct rig rig;
     rig_open(&rig, &(struct rig_options){ .is_managed = true });
@@ -29,7 +29,7 @@ TEST(an_event_is_injected_and_its_outputs_answered)
     CHECK_STR(rig_error(rig_post(&rig, EVENTS, "{\"event_type\":\"Reading\"}")), "503 not_ready");
     rig_close(&rig);
 }
-TEST(a_batch_counts_what_is_no_event_and_answers_flat_outputs)
+TEST(batch_skips_invalid_events_and_returns_flat_outputs)
 {
     struct rig rig;
     rig_open(&rig, &(struct rig_options){ .is_managed = true });
@@ -47,7 +47,7 @@ TEST(a_batch_counts_what_is_no_event_and_answers_flat_outputs)
     CHECK_STR(rig_error(rig_post(&rig, BATCH, "{\"events\":{}}")), "400 invalid_request");
     rig_close(&rig);
 }
-TEST(a_body_over_the_limit_is_413_but_batches_may_be_larger)
+TEST(batches_have_a_higher_body_limit_than_single_events)
 {
     struct rig rig;
     struct text_builder body = { 0 };
@@ -81,14 +81,15 @@ TEST(injections_above_the_rate_limit_are_refused)
         }
         rig_answer_free(&answer);
     }
-    CHECK(refused + (clock_monotonic_ms() - began_ms) / 1000 >= 2);     /* each second admits one more */
+    /* On a slow machine, the limiter admits one more request for each elapsed second. */
+    CHECK(refused + (clock_monotonic_ms() - began_ms) / 1000 >= 2);
     struct rig_answer answer = rig_get(&rig, "/api/v1/pipelines");
-    CHECK_INT(answer.status, 200);                  /* reading is not limited */
+    CHECK_INT(answer.status, 200); /* The rate limit does not apply to reads. */
     rig_answer_free(&answer);
     rig_close(&rig);
 }
 
-/* ---- the live log -------------------------------------------------------------------------------------------------------- */
+/* ---- Log streaming ---- */
 struct reader {
     struct text_builder text;
     bool has_warning, is_done;
@@ -119,7 +120,7 @@ static bool tap_opens(struct rig *rig)
     }
     return rig->tap.arg != NULL;
 }
-TEST(the_live_log_shows_outputs_warnings_and_the_end)
+TEST(log_stream_delivers_outputs_warnings_and_a_final_error)
 {
     struct rig rig;
     struct reader reader = { 0 };
@@ -144,7 +145,7 @@ TEST(the_live_log_shows_outputs_warnings_and_the_end)
     text_builder_free(&reader.text);
     rig_close(&rig);
 }
-TEST(a_reader_that_leaves_ends_its_tap)
+TEST(client_disconnect_closes_the_tap)
 {
     struct rig rig;
     struct reader reader = { 0 };

@@ -1,4 +1,4 @@
-/* Server, client and backend of the API tests. */
+/* Implements the server, client and backend for the worker API tests. See rig.h. */
 #include "tests/unit/worker/api/rig.h"
 
 #include <stdio.h>
@@ -8,7 +8,7 @@
 #include "common/vpl/program.h"
 #include "tests/unit/test.h"
 
-/* ---- backend: the real engine, without connections ----------------------------------------------------------------------- */
+/* ---- Backend that runs the real engine without connectors ---- */
 static struct rig_pipeline *find(struct rig *rig, const char *id)
 {
     for (uint32_t i = 0; i < rig->pipelines_count; i++)
@@ -32,7 +32,7 @@ static void on_status(void *self, struct worker_status *out)
 {
     *out = ((struct rig *)self)->status;
 }
-/* These stand in for worker/host. */
+/* The host_* functions below are stubs for worker/host. Their `host` argument points to the rig. */
 static struct rig *rig_of(struct host *host)
 {
     return (struct rig *)(void *)host;
@@ -188,7 +188,7 @@ const char *rig_add(struct rig *rig, const char *name, const char *source)
     return rig->pipelines[rig->pipelines_count - 1].id;
 }
 
-/* ---- server -------------------------------------------------------------------------------------------------------------- */
+/* ---- Server ---- */
 void rig_open(struct rig *rig, const struct rig_options *options)
 {
     struct text_builder why = { 0 };
@@ -228,7 +228,7 @@ void rig_close(struct rig *rig)
     for (size_t i = 0; i < ARRAY_COUNT(rig->output_texts); i++) text_builder_free(&rig->output_texts[i]);
 }
 
-/* ---- client -------------------------------------------------------------------------------------------------------------- */
+/* ---- Client ---- */
 static void on_done(void *arg, const struct http_response *response)
 {
     struct rig_answer *answer = arg;

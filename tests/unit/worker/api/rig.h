@@ -1,4 +1,5 @@
-/* The worker's API on a real server, asked by a real client on the same loop; behind it pipelines of the real engine. */
+/* Test fixture that runs the worker's API server and an HTTP client on one event loop. Pipelines run on the real
+ * engine, but worker/host is replaced by stubs. */
 #pragma once
 
 #include "common/base/map.h"
@@ -27,14 +28,14 @@ struct rig {
     struct worker_status status;
     struct rig_pipeline pipelines[RIG_PIPELINES_MAX];
     uint32_t pipelines_count, capacity;
-    struct host_tap_events tap;        /* the one open tap; arg NULL: none */
+    struct host_tap_events tap; /* Callbacks of the open output tap. tap.arg is NULL if no tap is open. */
     bool is_tap_closed;
-    struct host_injection injected;    /* between an injection and its answer */
+    struct host_injection injected; /* Result of the last injection, stored for the deferred callback. */
     struct host_output outputs[8];
     struct text_builder output_texts[8];
     host_injected_fn injected_done;
     void *injected_arg;
-    struct bytes_buffer state;           /* between the taking of a checkpoint and its answer */
+    struct bytes_buffer state; /* Checkpoint data, stored until the deferred callback runs. */
     int checkpoint_result;
     pipeline_checkpoint_fn checkpoint_done;
     void *checkpoint_arg;
@@ -47,29 +48,31 @@ struct rig_options {
 };
 void rig_open(struct rig *rig, const struct rig_options *options);
 void rig_close(struct rig *rig);
-/* A running pipeline; returns its id. */
+/* Starts a pipeline and returns its id. */
 const char *rig_add(struct rig *rig, const char *name, const char *source);
 
-struct rig_answer {                      /* owned: rig_answer_free */
+/* An HTTP response. The caller must free it with rig_reply_free(). */
+struct rig_answer {
     bool is_done;
     int error;
     unsigned status;
     char *body;
-    struct map headers;                  /* name -> char * */
-    struct json *json;                   /* NULL: no JSON */
+    struct map headers; /* Maps each header name to its value (char *). */
+    struct json *json; /* The parsed body, or NULL if the body is not JSON. */
 };
 struct rig_request {
     enum http_method method;
     const char *path;
-    const char *body;                    /* NULL: none */
-    const char *key;                     /* x-api-key; NULL: none */
+    const char *body; /* NULL for a request without a body. */
+    const char *key; /* Value of the x-api-key header, or NULL to omit the header. */
     const char *request_id;
-    const char *content_type;            /* NULL: application/json */
+    const char *content_type; /* Defaults to application/json. */
 };
 struct rig_answer rig_ask(struct rig *rig, const struct rig_request *request);
 struct rig_answer rig_get(struct rig *rig, const char *path);
 struct rig_answer rig_post(struct rig *rig, const char *path, const char *body);
-const char *rig_header(const struct rig_answer *answer, const char *name);       /* "" if missing */
-/* "status code" of an error answer, such as "404 not_found"; frees the answer. */
+/* Returns the value of a response header, or "" if the header is missing. */
+const char *rig_header(const struct rig_answer *answer, const char *name);
+/* Returns the HTTP status and error code of a response, such as "404 not_found", and frees the response. */
 const char *rig_error(struct rig_answer answer);
 void rig_answer_free(struct rig_answer *answer);

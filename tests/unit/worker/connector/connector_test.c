@@ -1,4 +1,4 @@
-/* Parameters of connectors. */
+/* Tests the resolution of env: and file: references in connector parameters. */
 #include "worker/connector/connector.h"
 
 #include <stdio.h>
@@ -8,7 +8,7 @@
 
 #include "tests/unit/test.h"
 
-TEST(parameters_name_variables_that_are_secrets_and_no_others)
+TEST(env_references_read_only_secret_variables)
 {
     struct connector_params params = { 0 };
     struct text_builder why = { 0 };
@@ -26,9 +26,9 @@ TEST(parameters_name_variables_that_are_secrets_and_no_others)
     text_builder_free(&why);
 }
 
-/* A folder as Kubernetes mounts a secret: links that stay inside. Beside it are files that nobody shall read. */
+/* A secrets directory with the symlink layout that Kubernetes uses, plus outside files that must not be accessible. */
 static const struct {
-    const char *name, *content;            /* NULL: a folder; "->x": a link to x */
+    const char *name, *content; /* `content` is NULL for a directory and "->x" for a symlink to x. */
 } tree[] = {
     { "/secrets", NULL }, { "/secrets/..2026", NULL }, { "/secrets/sub", NULL }, { "/secrets-of-others", NULL }, { "/outside", "other" },
     { "/secrets-of-others/password", "other" }, { "/secrets/..2026/password", "secret\n" }, { "/secrets/..data", "->..2026" },
@@ -62,7 +62,7 @@ static void tree_remove(const char *top)
     INVARIANT(remove(top) == 0);
 }
 
-TEST(parameters_name_files_of_one_folder_and_no_others)
+TEST(file_references_cannot_escape_the_secrets_directory)
 {
     static const struct { const char *value; int rc; } cases[] = {
         { "file:password", 0 }, { "file:sub/../password", 0 }, { "file:missing", ERR_NOT_FOUND }, { "file:", ERR_NOT_FOUND }, { "file:..", ERR_NOT_FOUND },

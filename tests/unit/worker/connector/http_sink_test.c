@@ -1,10 +1,10 @@
-/* The life of an HTTP connector; what it makes of answers stands in tests/process/http_sink_test.py. */
+/* Tests starting and stopping an HTTP connector. tests/process/http_sink_test.py covers the handling of responses. */
 #include <stdio.h>
 
 #include "tests/unit/test.h"
 #include "tests/unit/worker/rig/rig.h"
 
-/* A broker is enough of a server: an open socket counts as up. */
+/* An MQTT broker can act as the server, because the connector is considered up as soon as its TCP connection opens. */
 TEST(an_idle_http_connector_closes)
 {
     struct broker server;

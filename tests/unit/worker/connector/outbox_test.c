@@ -1,4 +1,4 @@
-/* Publications are kept until the broker has acknowledged them. */
+/* Tests the outbox, which stores publications until the broker acknowledges them. */
 #include <stdio.h>
 
 #include "common/base/limits.h"
@@ -18,7 +18,7 @@ static uint64_t send_one(struct outbox *outbox)
     outbox_sent(outbox, 0);
     return item.position;
 }
-TEST(what_was_sent_and_not_acknowledged_is_sent_again_in_order)
+TEST(unacknowledged_publications_are_resent_in_order)
 {
     struct outbox outbox = { 0 };
     struct outbox_item item;
@@ -37,11 +37,11 @@ TEST(what_was_sent_and_not_acknowledged_is_sent_again_in_order)
     CHECK(item.was_sent);
     outbox_sent(&outbox, 0);
     CHECK(outbox_peek(&outbox, &item));
-    CHECK_STR(item.topic, "t/3");        /* t/2 was acknowledged before */
+    CHECK_STR(item.topic, "t/3"); /* t/2 is skipped because it was already acknowledged. */
     CHECK(!item.was_sent);
     outbox_free(&outbox);
 }
-TEST(what_is_done_counts_with_all_before_it)
+TEST(publication_settles_only_after_all_earlier_ones)
 {
     struct outbox outbox = { 0 };
     uint64_t positions[3];
@@ -56,7 +56,7 @@ TEST(what_is_done_counts_with_all_before_it)
     CHECK_INT(outbox.settled, 3);
     outbox_free(&outbox);
 }
-TEST(topics_no_broker_takes_are_refused)
+TEST(invalid_topics_and_oversized_payloads_are_rejected)
 {
     struct outbox outbox = { 0 };
     struct bytes_buffer large = { 0 };
@@ -71,7 +71,7 @@ TEST(topics_no_broker_takes_are_refused)
     bytes_buffer_free(&large);
     outbox_free(&outbox);
 }
-/* Random sends, acknowledgements out of order and lost connections: each publication is done exactly once, none is forgotten. */
+/* Adds a publication that was produced by the input with the packet id `input`. */
 static int add_of(struct outbox *outbox, const char *payload, uint16_t input)
 {
     return outbox_add(outbox, &(struct connection_publication){ TEXT("t"), bytes_of(payload, strlen(payload)), 1, false, 0 }, input, 0);
@@ -85,7 +85,7 @@ static const char *next_payload(struct outbox *outbox)
     outbox_sent(outbox, 0);
     return payload;
 }
-TEST(outputs_of_inputs_wait_until_it_is_known_whether_these_come_again)
+TEST(outputs_are_withheld_until_input_redelivery_is_resolved)
 {
     struct outbox outbox = { 0 };
     CHECK_INT(add_of(&outbox, "of 7", 7), 0);
@@ -101,7 +101,7 @@ TEST(outputs_of_inputs_wait_until_it_is_known_whether_these_come_again)
     CHECK_INT(outbox_drop_withheld(&outbox, 9), 0);
     CHECK_INT(outbox_drop_withheld(&outbox, 7), 2);
     CHECK_INT(add_of(&outbox, "of 7 again", 7), 0);
-    outbox_rewind(&outbox);                              /* lost once more, before anything is known of 8 */
+    outbox_rewind(&outbox); /* The connection is lost again while the output of input 8 is still withheld. */
     outbox_withhold(&outbox);
     CHECK_INT(outbox.withheld, 2);
     CHECK_INT(outbox_release(&outbox), 2);
@@ -110,11 +110,13 @@ TEST(outputs_of_inputs_wait_until_it_is_known_whether_these_come_again)
     CHECK_STR(next_payload(&outbox), "of 7 again");
     outbox_rewind(&outbox);
     outbox_withhold(&outbox);
-    CHECK_INT(outbox.withheld, 0);                       /* those inputs do not come any more */
+    /* Requeued outputs are not withheld again, because their inputs will not be redelivered. */
+    CHECK_INT(outbox.withheld, 0);
     outbox_free(&outbox);
 }
 enum fate { WAITS, SENT, WITHHELD, DONE };
-struct model {                           /* what should have become of each publication */
+/* The expected state of each publication. */
+struct model {
     uint8_t fates[5000];
     uint16_t inputs[5000];
     uint32_t added;
@@ -126,7 +128,8 @@ static void model_lose(struct model *m, bool is_kept)
         if (is_kept && m->fates[i] == WAITS && m->inputs[i] != 0) m->fates[i] = WITHHELD;
     }
 }
-/* Those withheld, of one input or (0) of any, get another fate. Returns how many. */
+/* Moves the withheld publications of `input` to a new state and returns their count. An `input` of 0 selects all
+ * inputs. */
 static uint32_t model_settle(struct model *m, uint16_t input, enum fate fate)
 {
     uint32_t count = 0;
@@ -138,7 +141,7 @@ static uint32_t model_settle(struct model *m, uint16_t input, enum fate fate)
     }
     return count;
 }
-TEST(nothing_is_forgotten_or_done_twice_under_random_use)
+TEST(each_publication_completes_exactly_once_under_random_operations)
 {
     enum { COUNT = 5000, WINDOW = 16, INPUTS = 40 };
     static struct model m;
@@ -195,7 +198,7 @@ TEST(nothing_is_forgotten_or_done_twice_under_random_use)
     outbox_free(&outbox);
 }
 
-TEST(what_is_released_is_sent_again_only_if_the_other_side_has_forgotten)
+TEST(released_qos2_publication_is_resent_only_after_session_loss)
 {
     struct outbox outbox = { 0 };
     struct outbox_item item;
@@ -226,12 +229,12 @@ static void note(void *arg, const struct connection_publication *publication)
 {
     text_append_format(arg, "%u ", (unsigned)publication->number);
 }
-TEST(numbers_of_publications_are_settled_in_order)
+TEST(publication_numbers_settle_in_order)
 {
     struct outbox outbox = { 0 };
     struct outbox_item items[4];
     OWNED(text_builder) left = { 0 };
-    static const uint64_t numbers[] = { 5, 0, 6, 9 };                        /* the second has none */
+    static const uint64_t numbers[] = { 5, 0, 6, 9 }; /* 0 means that the publication has no number. */
     for (size_t i = 0; i < 4; i++) {
         CHECK_INT(outbox_add(&outbox, &(struct connection_publication){ TEXT("t"), bytes_of("x", 1), 1, false, numbers[i] }, 0, 0), 0);
         CHECK(outbox_peek(&outbox, &items[i]));

@@ -1,4 +1,4 @@
-/* A connection to a broker on a real socket: when its reader is woken, and what ends it. */
+/* Tests tcp_link on real sockets: read thresholds, TCP acknowledgements and dead peer detection. */
 #include <arpa/inet.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -11,7 +11,8 @@
 #include "tests/unit/worker/rig/script_broker.h"
 #include "worker/connector/tcp_link.h"
 
-struct wire {                            /* a link, and the other end of its connection */
+/* A tcp_link and the server side of its connection. */
+struct wire {
     uv_loop_t loop;
     struct tcp_link *link;
     int listener, fd;
@@ -62,7 +63,7 @@ static bool has_come(void *arg)
     struct wire *wire = arg;
     return wire->bytes >= wire->bytes_awaited || wire->is_over;
 }
-/* Runs the loop until so many bytes have come in all, or the end has; false if that takes longer than timeout_ms. */
+/* Runs the loop until a total of `bytes` has been received or the connection closes. Returns false after timeout_ms. */
 static bool wire_until(struct wire *wire, size_t bytes, uint64_t timeout_ms)
 {
     wire->bytes_awaited = bytes;
@@ -81,7 +82,7 @@ static bool wire_send(const struct wire *wire, size_t length)
     static const uint8_t data[4096];
     return send(wire->fd, data, length, MSG_NOSIGNAL) == (ssize_t)length;
 }
-TEST(bytes_gather_until_there_are_enough_or_they_are_asked_for)
+TEST(reads_wait_until_the_threshold_is_reached_or_lowered)
 {
     struct wire wire;
     wire_open(&wire, 0);
@@ -97,7 +98,7 @@ TEST(bytes_gather_until_there_are_enough_or_they_are_asked_for)
     CHECK(wire_send(&wire, 1) && wire_until(&wire, 1002, TEST_PATIENCE_MS));
     wire_close(&wire);
 }
-TEST(the_end_of_a_connection_does_not_wait_for_bytes_to_gather)
+TEST(close_is_detected_below_the_read_threshold)
 {
     struct wire wire;
     wire_open(&wire, 0);
@@ -109,7 +110,7 @@ TEST(the_end_of_a_connection_does_not_wait_for_bytes_to_gather)
     CHECK_INT(wire.bytes, 10);
     wire_close(&wire);
 }
-/* The socket of the link: the one of this process whose other end is `fd`. */
+/* Returns the link's socket by searching this process for the peer of `fd`, or -1 if there is none. */
 static int other_end_of(int fd)
 {
     struct sockaddr_in wanted, found;
@@ -133,7 +134,7 @@ static bool acknowledges(void *fd)
 {
     return !puts_acknowledgements_off(*(int *)fd);
 }
-TEST(what_is_read_and_not_answered_is_acknowledged_each_time)
+TEST(tcp_ack_is_not_delayed_when_nothing_is_sent_back)
 {
     struct wire wire;
     wire_open(&wire, 0);
@@ -141,7 +142,8 @@ TEST(what_is_read_and_not_answered_is_acknowledged_each_time)
     CHECK(fd >= 0);
     for (size_t round = 1; round <= 5; round++) {
         int no = 0;
-        CHECK(setsockopt(fd, IPPROTO_TCP, TCP_QUICKACK, &no, sizeof no) == 0);       /* as the kernel does by itself after a few answers */
+        /* Enable delayed ACKs, as the kernel does after a few request-response exchanges. */
+        CHECK(setsockopt(fd, IPPROTO_TCP, TCP_QUICKACK, &no, sizeof no) == 0);
         CHECK(puts_acknowledgements_off(fd));
         CHECK(wire_send(&wire, 1) && wire_until(&wire, round, TEST_PATIENCE_MS));
         CHECK(loop_until(&wire.loop, acknowledges, &fd, TEST_PATIENCE_MS));
@@ -149,9 +151,9 @@ TEST(what_is_read_and_not_answered_is_acknowledged_each_time)
     wire_close(&wire);
 }
 #define SILENCE_MS 300
-#define MANY_BYTES (16u << 20)           /* more than the kernel takes for both sides */
+#define MANY_BYTES (16u << 20) /* Larger than the kernel's send and receive buffers combined. */
 
-TEST(who_lives_and_reads_nothing_for_long_keeps_the_connection)
+TEST(live_peer_that_stops_reading_stays_connected)
 {
     static uint8_t sink[1 << 20];
     struct wire wire;
@@ -170,7 +172,7 @@ TEST(who_lives_and_reads_nothing_for_long_keeps_the_connection)
     CHECK_INT(received, MANY_BYTES);
     wire_close(&wire);
 }
-TEST(who_is_gone_while_nothing_is_under_way_is_given_up)
+TEST(dead_peer_is_detected_on_an_idle_connection)
 {
     struct wire wire;
     wire_open(&wire, SILENCE_MS);

@@ -1,4 +1,5 @@
-/* Which silence is one? On real sockets, where the other side can be made deaf; the clock is the real one, for the kernel has no other. */
+/* Tests the detection of peers that stop acknowledging TCP data. A socket filter simulates a dead peer by dropping
+ * packets. The tests run in real time because they depend on kernel timers. */
 #include <arpa/inet.h>
 #include <linux/tcp.h>
 #include <poll.h>
@@ -48,7 +49,7 @@ static void write_some(struct pair *pair)
     pair->written_ms = now_ms();
     INVARIANT(send(pair->here, "some", 4, MSG_NOSIGNAL) == 4);
 }
-/* Looks until it is so, and says whether it is. */
+/* Polls until the connection's in-flight flag has the given value. Returns false on timeout. */
 static bool until_under_way(struct pair *pair, bool is_under_way)
 {
     uint64_t end_ms = now_ms() + TEST_PATIENCE_MS;
@@ -61,7 +62,7 @@ static bool until_repeated(struct pair *pair)
     for (look(pair); !pair->silence.was_repeated && now_ms() < end_ms; look(pair)) (void)poll(NULL, 0, LOOK_MS);
     return pair->silence.was_repeated;
 }
-TEST(who_was_sent_nothing_or_has_acknowledged_it_unread_is_not_silent)
+TEST(peer_is_not_silent_if_all_data_is_acknowledged)
 {
     struct pair pair;
     pair_open(&pair);
@@ -71,7 +72,7 @@ TEST(who_was_sent_nothing_or_has_acknowledged_it_unread_is_not_silent)
     CHECK_INT(pair.silence.since_ms, 0);
     pair_close(&pair);
 }
-TEST(the_silence_begins_with_what_is_not_acknowledged_and_what_is_written_later_does_not_prolong_it)
+TEST(silence_starts_at_the_first_unacknowledged_write)
 {
     struct pair pair;
     pair_open(&pair);
@@ -87,7 +88,7 @@ TEST(the_silence_begins_with_what_is_not_acknowledged_and_what_is_written_later_
     CHECK_INT(pair.silence.since_ms, since_ms);
     pair_close(&pair);
 }
-TEST(what_the_other_side_sends_is_no_acknowledgement_and_one_ends_the_silence)
+TEST(only_an_acknowledgement_ends_the_silence)
 {
     struct pair pair;
     pair_open(&pair);
@@ -103,7 +104,7 @@ TEST(what_the_other_side_sends_is_no_acknowledgement_and_one_ends_the_silence)
     CHECK(!pair.silence.was_repeated);
     pair_close(&pair);
 }
-/* Its window is closed: what we have waits here, and the kernel asks now and then. */
+/* Sends until the peer's receive window is zero. The kernel then queues the remaining data and sends window probes. */
 static void close_window(const struct pair *pair)
 {
     static const uint8_t many[65536];
@@ -115,7 +116,7 @@ static void close_window(const struct pair *pair)
         INVARIANT(getsockopt(pair->here, IPPROTO_TCP, TCP_INFO, &info, &length) == 0);
     }
 }
-TEST(who_reads_nothing_is_not_silent)
+TEST(peer_with_a_zero_window_is_not_silent)
 {
     struct pair pair;
     pair_open(&pair);
@@ -126,7 +127,7 @@ TEST(who_reads_nothing_is_not_silent)
     CHECK_INT(pair.silence.since_ms, 0);
     pair_close(&pair);
 }
-TEST(who_goes_while_it_reads_nothing_is_silent_once_it_was_asked_in_vain)
+TEST(peer_with_a_zero_window_is_silent_after_a_failed_probe)
 {
     struct pair pair;
     pair_open(&pair);

@@ -1,5 +1,4 @@
-/* No malloc per event: after warm-up nothing on the hot path asks for memory, neither for a filter, nor for what emit builds, nor for operators
- * that remember. */
+/* Tests that filters, .emit and stateful operators do not allocate memory per event after warm-up. */
 #include <stdlib.h>
 
 #include "common/base/err.h"
@@ -95,13 +94,13 @@ static void check_program(const char *operators)
     text_builder_free(&source);
 }
 
-TEST(an_event_that_is_filtered_or_passed_on_allocates_nothing)
+TEST(filtering_and_forwarding_do_not_allocate)
 {
     check_program(".where(v >= 50 or v < 40)");
     check_program(".where(s != \"x\" and o.w is not null)");
 }
 
-TEST(an_event_that_is_built_allocates_nothing_either)
+TEST(building_events_does_not_allocate)
 {
     check_program(".where(v >= 0).emit(v: v * 2, s: s, text: \"a\" + to_string(v), o: o)");
     check_program(".emit(v: v, s: s, w: o.w)");
@@ -109,12 +108,12 @@ TEST(an_event_that_is_built_allocates_nothing_either)
     check_program(".emit(event_type: \"T\" + s, v: v).emit().where(v != 3).select(v)");
 }
 
-TEST(many_streams_over_one_input_allocate_nothing)
+TEST(many_streams_on_one_input_do_not_allocate)
 {
     static const char *const conditions[] = { "v > 50", "v > 95.0", "v < 25.5", "s == \"value 3\"", "v < 10 and o.w == 1", "v <= 5 or s is null",
                                               "not (v == 7)", "o.w in [1, 2]", "v * 2 > 90", "len(s) > 3" };
     struct text_builder source = { 0 };
-    for (unsigned i = 0; i < 40; i++) {                     /* enough for the index too */
+    for (unsigned i = 0; i < 40; i++) { /* Use enough streams to enable the feed index. */
         char operators[96];
         snprintf(operators, sizeof operators, ".where(%s)%s", conditions[i % ARRAY_COUNT(conditions)], i % 4 == 3 ? ".emit(v: v, s: s)" : "");
         append_stream(&source, i, operators);
@@ -123,9 +122,9 @@ TEST(many_streams_over_one_input_allocate_nothing)
     text_builder_free(&source);
 }
 
-/* ---- operators that remember ---- */
-#define ROUND 3000u                      /* events, one each ms: all rounds are the same */
-#define ALLOCATIONS_MAX 200u             /* of a round */
+/* ---- Stateful operators ---- */
+#define ROUND 3000u /* Events per round, one per millisecond. Every round uses the same data. */
+#define ALLOCATIONS_MAX 200u /* Allocations allowed per round. */
 
 static void run_rounds(struct pipeline *pipeline, unsigned first, unsigned end, unsigned devices)
 {
@@ -141,7 +140,8 @@ static void run_rounds(struct pipeline *pipeline, unsigned first, unsigned end, 
     }
 }
 
-/* Tables grow and shrink with the number of partitions: a few allocations remain for each end of windows. */
+/* Checks the allocations of a stateful stream after warm-up. A few are allowed, because the partition tables are
+ * resized when windows close. */
 static void check_remembering(const char *stream, unsigned devices, bool has_event_time)
 {
     struct text_builder source = { 0 };
@@ -170,7 +170,7 @@ static void check_remembering(const char *stream, unsigned devices, bool has_eve
 #define SUMS ".aggregate(n: count(), a: avg(v), m: max(s), l: last(o), d: stddev(v), wide: sum(v * 1e200), t: top(3, v, s))"
 #define OF_VALUES ".aggregate(m: median(v), u: count_distinct(v), c: collect(s), t: top(200, v), e: ema(v, 3))"
 
-TEST(operators_that_remember_allocate_nothing_per_event_once_they_are_warm)
+TEST(stateful_operators_do_not_allocate_per_event_after_warm_up)
 {
     static const char *const streams[] = {
         EACH ".aggregate(a: avg(v), m: max(s))", EACH ".window(1s)" SUMS, EACH ".window(2s, sliding: 500ms)" SUMS,
@@ -188,7 +188,7 @@ TEST(operators_that_remember_allocate_nothing_per_event_once_they_are_warm)
     }
 }
 
-/* ---- so many that their windows take several MiB ---- */
+/* ---- Window state of several MiB ---- */
 #define DEVICES 20000u
 
 static void run_windows(struct pipeline *pipeline, unsigned first, unsigned end)
@@ -202,7 +202,7 @@ static void run_windows(struct pipeline *pipeline, unsigned first, unsigned end)
     }
 }
 
-TEST(windows_that_end_together_and_begin_again_keep_their_memory_until_nobody_comes_any_more)
+TEST(window_memory_is_reused_and_released_when_input_stops)
 {
     struct diag_list why = { 0 };
     struct program *program = NULL;
@@ -227,7 +227,7 @@ TEST(windows_that_end_together_and_begin_again_keep_their_memory_until_nobody_co
     CHECK_INT(reviews, 2);
     before = allocations;
     run_windows(pipeline, 20, 21);
-    CHECK(allocations - before >= DEVICES - 1);             /* it was given back */
+    CHECK(allocations - before >= DEVICES - 1); /* The pool released its memory, so every window allocates again. */
     pipeline_free(pipeline);
     program_free(program);
     diag_list_free(&why);

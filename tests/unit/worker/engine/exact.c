@@ -1,3 +1,4 @@
+/* Tests exact sums, means and variances. */
 #include "worker/engine/exact.h"
 
 #include <float.h>
@@ -17,7 +18,7 @@
         } \
     } while (0)
 
-/* As an operator keeps it: short as long as that does. */
+/* An accumulator that, like an operator's, uses the compact form until a value requires the wide form. */
 struct sum {
     enum exact_form form;
     uint64_t limbs[EXACT_WIDE_LIMBS];
@@ -79,15 +80,16 @@ TEST(sums_are_exact_and_rounded_once)
     CHECK_DOUBLE(SUM(0.1, 0.1, 0.1, 0.1, 0.1, 0.1, 0.1, 0.1, 0.1, 0.1), 1);
     CHECK_DOUBLE(SUM(1e308, 1, 5e-324, -1e308, -1), 5e-324);
     CHECK_DOUBLE(SUM(DBL_MIN, -5e-324), DBL_MIN - 5e-324);
-    CHECK_DOUBLE(SUM(0x1p53, 1), 0x1p53);                                       /* ties to even */
+    CHECK_DOUBLE(SUM(0x1p53, 1), 0x1p53); /* Ties round to even. */
     CHECK_DOUBLE(SUM(0x1p53, 2, 1), 0x1p53 + 4);
-    CHECK_DOUBLE(SUM(0x1p53, 1, 5e-324), 0x1p53 + 2);                           /* no tie */
+    CHECK_DOUBLE(SUM(0x1p53, 1, 5e-324), 0x1p53 + 2); /* The tiny addend breaks the tie. */
     CHECK_DOUBLE(SUM(-0x1p53, -1, -5e-324), -0x1p53 - 2);
     CHECK_DOUBLE(SUM(DBL_MAX, DBL_MAX), (double)INFINITY);
     CHECK_DOUBLE(SUM(-DBL_MAX, -DBL_MAX), (double)-INFINITY);
     CHECK_DOUBLE(SUM(DBL_MAX, DBL_MAX, -DBL_MAX), DBL_MAX);
     CHECK_DOUBLE(SUM(DBL_MAX, 0x1p969), DBL_MAX);
-    CHECK_DOUBLE(SUM(DBL_MAX, 0x1p970), (double)INFINITY);                      /* half of the last place: to even, which is beyond */
+    /* Adding half an ULP is a tie, and rounding to even overflows. */
+    CHECK_DOUBLE(SUM(DBL_MAX, 0x1p970), (double)INFINITY);
 }
 
 TEST(an_exact_zero_is_positive)
@@ -99,7 +101,7 @@ TEST(an_exact_zero_is_positive)
     CHECK_DOUBLE(exact_mean(s.form, s.limbs, 2), 0.0);
 }
 
-TEST(what_devices_send_stays_short)
+TEST(typical_sensor_values_fit_the_compact_form)
 {
     static const double numbers[] = { 20.1, -273.15, 1e-6, 1.2345678901234567e-6, 0.25, 0x1p-72, 1e16, 0, 36028797018963964.0 };
     for (uint32_t i = 0; i < ARRAY_COUNT(numbers); i++) {
@@ -111,7 +113,7 @@ TEST(what_devices_send_stays_short)
     }
 }
 
-TEST(what_does_not_fit_changes_nothing)
+TEST(failed_addition_leaves_the_sum_unchanged)
 {
     const double most = 0x1p55 - 4;
     uint64_t high[EXACT_SUM_LIMBS] = { 0 }, low[EXACT_SUM_LIMBS] = { 0 }, squares[EXACT_SQUARES_LIMBS] = { 0 }, more[EXACT_SQUARES_LIMBS] = { 0 };
@@ -129,7 +131,7 @@ TEST(what_does_not_fit_changes_nothing)
     CHECK_DOUBLE(exact_round(EXACT_SQUARES, squares), 0x1p110);
 }
 
-TEST(integers_count_exactly_beside_floats)
+TEST(integers_and_floats_are_summed_exactly_together)
 {
     struct sum s = { .form = EXACT_SUM };
     int64_t whole = 7;
@@ -165,16 +167,18 @@ TEST(means_and_variances_are_rounded_once)
     CHECK_DOUBLE(exact_mean(s.form, s.limbs, 3), 0.1);
     CHECK_DOUBLE(exact_variance(s.form, s.limbs, squares.form, squares.limbs, 3), 0);
     s = sum_of(huge, 2);
-    CHECK_DOUBLE(exact_mean(s.form, s.limbs, 2), 1.5e308);  /* though the sum is beyond doubles */
+    /* The mean is finite although the sum exceeds the range of a double. */
+    CHECK_DOUBLE(exact_mean(s.form, s.limbs, 2), 1.5e308);
     s = sum_of((double[]){ 5e-324, 0 }, 2);
-    CHECK_DOUBLE(exact_mean(s.form, s.limbs, 2), 0);        /* half of the least: to even */
+    CHECK_DOUBLE(exact_mean(s.form, s.limbs, 2), 0); /* Half of the smallest subnormal is a tie and rounds to zero. */
     add(&s, 1e-323);
-    CHECK_DOUBLE(exact_mean(s.form, s.limbs, 2), 1e-323);   /* one and a half of it */
+    /* 1.5 times the smallest subnormal is a tie and rounds up to even. */
+    CHECK_DOUBLE(exact_mean(s.form, s.limbs, 2), 1e-323);
     CHECK_DOUBLE(exact_mean(s.form, s.limbs, 7), 0);
     CHECK_DOUBLE(exact_mean(s.form, s.limbs, 5), 5e-324);
 }
 
-TEST(the_least_remainder_of_a_division_decides_a_tie)
+TEST(smallest_division_remainder_breaks_a_tie)
 {
     const uint64_t odd = (UINT64_C(1) << 53) + 1;
     struct sum s = { .form = EXACT_SUM };
@@ -190,8 +194,9 @@ TEST(the_least_remainder_of_a_division_decides_a_tie)
     CHECK_DOUBLE(natural_divide(&n, 1, 3), 0x1p53 + 2);
 }
 
-/* Sums of any length, half of them at a tie or next to one, where an estimate decides nothing. */
-TEST(the_mean_of_a_short_sum_is_that_of_the_same_sum_in_the_wide_form)
+/* Uses sums of all magnitudes. Half of the means are at or next to a rounding tie, where the fast estimate is
+ * inconclusive. */
+TEST(compact_and_wide_sums_have_the_same_mean)
 {
     struct rng rng;
     rng_init(&rng, 74);
@@ -207,7 +212,7 @@ TEST(the_mean_of_a_short_sum_is_that_of_the_same_sum_in_the_wide_form)
     }
 }
 
-/* ---- against the plain reference ---- */
+/* ---- Comparison with the reference implementation ---- */
 #define NUMBERS_MAX 12u
 
 static double any_double(struct rng *rng)
@@ -227,7 +232,7 @@ static double random_number(struct rng *rng, uint64_t kind)
     case 0: return reading;
     case 1: return reading * 1e-6;
     case 2: return any_double(rng);
-    case 3: return ldexp(any_double(rng), -1000);           /* many of them subnormal */
+    case 3: return ldexp(any_double(rng), -1000); /* Many of these values are subnormal. */
     case 4: return (double)(rng_next(rng) >> rng_below(rng, 64));
     default: return ldexp(reading, (int)rng_below(rng, 200) - 100);
     }
@@ -236,7 +241,7 @@ static double random_number(struct rng *rng, uint64_t kind)
 static uint32_t random_numbers(struct rng *rng, double numbers[NUMBERS_MAX])
 {
     uint32_t count = 2 + (uint32_t)rng_below(rng, NUMBERS_MAX - 1);
-    uint64_t kind = rng_below(rng, 7);                      /* 6: a mixture */
+    uint64_t kind = rng_below(rng, 7); /* Kind 6 mixes all other kinds. */
     for (uint32_t i = 0; i < count; i++) {
         numbers[i] = random_number(rng, kind < 6 ? kind : rng_below(rng, 6));
         if (i > 0 && rng_below(rng, 4) == 0) numbers[i] = -numbers[rng_below(rng, i)];
@@ -258,7 +263,7 @@ static double plain_variance(struct plain_sum *sum, const double *numbers, uint3
     return plain_divide(&difference, (uint64_t)count * (count - 1));
 }
 
-TEST(random_numbers_give_what_plain_arithmetic_gives_in_any_order)
+TEST(random_sums_match_the_reference_in_any_order)
 {
     struct rng rng;
     rng_init(&rng, 73);

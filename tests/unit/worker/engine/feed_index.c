@@ -1,4 +1,5 @@
-/* Streams that an index leaves out are those that would have refused. `(c) == true` means the same and is never indexed. */
+/* Tests that the feed index skips only streams whose condition is false. Each condition `c` is compared with `(c) ==
+ * true`, which is equivalent but never indexed. */
 #include "common/base/err.h"
 #include "common/base/rng.h"
 #include "common/vpl/program.h"
@@ -8,7 +9,7 @@
 #define STREAMS 120u
 
 struct taken {
-    struct text_builder streams;                            /* in the order in which they gave out */
+    struct text_builder streams; /* Names of the streams that produced an output, in order. */
 };
 
 static void on_output(void *self, const struct pipeline_output *output)
@@ -18,7 +19,8 @@ static void on_output(void *self, const struct pipeline_output *output)
     text_append_char(&taken->streams, ' ');
 }
 
-/* The same conditions twice: plain, so that they are indexed, and in a form that is not. */
+/* Creates a pipeline with random conditions. `rng` is passed by value so that the indexed and unindexed pipelines get
+ * the same conditions. */
 static struct pipeline *load(struct program **program, struct rng rng, bool is_indexed, struct taken *taken)
 {
     static const char *const operators[] = { ">", ">=", "<", "<=", "==", "==", "==", "!=" };
@@ -42,7 +44,7 @@ static struct pipeline *load(struct program **program, struct rng rng, bool is_i
     return pipeline;
 }
 
-TEST(an_index_over_many_streams_changes_no_output)
+TEST(feed_index_does_not_change_outputs)
 {
     static const char *const values[] = { "7", "7.0", "7.5", "-1", "1e3", "19.5", "\"a\"", "\"b\"", "\"c\"", "\"\\u0061\"", "9007199254740993",
                                           "9007199254740992",

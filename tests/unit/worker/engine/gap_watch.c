@@ -1,4 +1,4 @@
-/* Gaps in numbered streams. */
+/* Tests the detection of lost messages from gaps in sequence numbers. */
 #include "worker/engine/gap_watch.h"
 
 #include <stdio.h>
@@ -20,21 +20,22 @@ static void check_counts(const struct gap_watch *watch, uint64_t missing, uint64
     CHECK_INT(watch->counts.restarts, restarts);
 }
 
-TEST(each_missing_number_counts_once_and_repetitions_do_not)
+TEST(missing_numbers_are_counted_once_despite_duplicates)
 {
     struct gap_watch watch = { 0 };
-    CHECK_INT(take(&watch, 7), 0);                       /* what was before is not known */
+    CHECK_INT(take(&watch, 7), 0); /* The first number only sets the baseline. */
     CHECK_INT(take(&watch, 8), 0);
     CHECK_INT(take(&watch, 8), 0);
     CHECK_INT(take(&watch, 12), 3);
     for (uint64_t n = 8; n <= 12; n++) CHECK_INT(take_again(&watch, n), 0);
-    for (uint64_t n = 9; n <= 12; n++) CHECK_INT(take(&watch, n), 0);    /* a broker that forgot what it had delivered */
+    /* The broker resends these messages without marking them as redelivered. */
+    for (uint64_t n = 9; n <= 12; n++) CHECK_INT(take(&watch, n), 0);
     CHECK_INT(take(&watch, 15), 2);
-    CHECK_INT(take_again(&watch, 17), 1);                /* sent again, but it had never come */
+    CHECK_INT(take_again(&watch, 17), 1); /* A redelivered message with a new number can still reveal a gap. */
     check_counts(&watch, 6, 0);
     gap_watch_free(&watch);
 }
-TEST(a_number_that_is_not_higher_is_repeated_unless_it_is_a_beginning)
+TEST(non_increasing_number_is_a_duplicate_unless_it_may_be_a_restart)
 {
     static const uint64_t numbers[] = { 5, 6, 6, 4, 7, 1, 8, 0, 1, 2 }, repeated[] = { 0, 0, 1, 2, 2, 2, 3, 3, 3, 3 };
     struct gap_watch watch = { 0 };
@@ -42,11 +43,11 @@ TEST(a_number_that_is_not_higher_is_repeated_unless_it_is_a_beginning)
         (void)take(&watch, numbers[i]);
         CHECK_INT(watch.counts.repeated, repeated[i]);
     }
-    (void)take_again(&watch, 2);                         /* who hears the broker counts that */
+    (void)take_again(&watch, 2); /* Redeliveries marked by the broker are counted by the caller instead. */
     CHECK_INT(watch.counts.repeated, 3);
     gap_watch_free(&watch);
 }
-TEST(topics_count_on_their_own)
+TEST(topics_are_tracked_independently)
 {
     struct gap_watch watch = { 0 };
     CHECK_INT(gap_watch_take(&watch, TEXT("a/1"), 100, false), 0);
@@ -56,23 +57,23 @@ TEST(topics_count_on_their_own)
     check_counts(&watch, 3, 0);
     gap_watch_free(&watch);
 }
-TEST(a_source_that_begins_anew_is_a_restart_and_no_gap)
+TEST(source_restart_is_not_a_gap)
 {
     struct gap_watch watch = { 0 };
     for (uint64_t n = 0; n < 50; n++) (void)take(&watch, n);
     CHECK_INT(take(&watch, 0), 0);
     CHECK_INT(take(&watch, 1), 0);
     check_counts(&watch, 0, 1);
-    CHECK_INT(take(&watch, 4), 2);                       /* counted at once, far below the old numbers */
-    CHECK_INT(take(&watch, 1), 0);                       /* one alone is a repetition */
+    CHECK_INT(take(&watch, 4), 2); /* After a restart, gaps are detected even below the previous maximum. */
+    CHECK_INT(take(&watch, 1), 0); /* A single low number is a duplicate, not a restart. */
     CHECK_INT(take(&watch, 5), 0);
-    CHECK_INT(take_again(&watch, 0), 0);                 /* so are those that the broker calls repetitions */
+    CHECK_INT(take_again(&watch, 0), 0); /* Redelivered low numbers do not indicate a restart. */
     CHECK_INT(take_again(&watch, 1), 0);
     CHECK_INT(take(&watch, 6), 0);
     check_counts(&watch, 2, 1);
     gap_watch_free(&watch);
 }
-TEST(a_jump_that_can_be_no_loss_is_a_restart)
+TEST(implausibly_large_jump_counts_as_a_restart)
 {
     struct gap_watch watch = { 0 };
     (void)take(&watch, 5);
@@ -82,7 +83,7 @@ TEST(a_jump_that_can_be_no_loss_is_a_restart)
     check_counts(&watch, GAP_MAX, 2);
     gap_watch_free(&watch);
 }
-TEST(beyond_the_limit_of_topics_inputs_count_as_not_watched)
+TEST(topics_beyond_the_limit_are_counted_as_unnumbered)
 {
     struct gap_watch watch = { 0 };
     char topic[32];
@@ -91,6 +92,6 @@ TEST(beyond_the_limit_of_topics_inputs_count_as_not_watched)
         CHECK_INT(gap_watch_take(&watch, text_slice(topic, (size_t)length), 1, false), 0);
         CHECK_INT(watch.counts.unnumbered, i == LIMIT_SEQUENCE_TOPICS_MAX);
     }
-    CHECK_INT(gap_watch_take(&watch, TEXT("t/0"), 3, false), 1);    /* those it knows go on */
+    CHECK_INT(gap_watch_take(&watch, TEXT("t/0"), 3, false), 1); /* Existing topics are still tracked. */
     gap_watch_free(&watch);
 }

@@ -1,10 +1,11 @@
-/* Keys come from devices. */
+/* Tests the hashing of partition keys, which come from untrusted devices. */
 #include "worker/engine/key.h"
 
 #include "tests/unit/test.h"
 
-/* A word that makes a factor 0 would give all these keys one hash, whatever the seed; so it was with the hash's own constants. */
-TEST(no_word_in_a_key_takes_the_seed_or_the_rest_of_the_key_out_of_its_hash)
+/* If a word in the key could zero a factor in the hash function, all keys containing that word would collide for every
+ * seed. An earlier version had this flaw for words equal to the function's own constants. */
+TEST(key_hash_always_depends_on_the_seed_and_the_whole_key)
 {
     static const uint64_t words[] = { 0, UINT64_MAX, UINT64_C(0x9e3779b97f4a7c15), UINT64_C(0xd1b54a32d192ed03), UINT64_C(0x8cb92ba72f3d8dd7) };
     for (size_t w = 0; w < sizeof words / sizeof *words; w++) {

@@ -1,3 +1,4 @@
+/* Tests Unicode case mapping. */
 #include "worker/engine/letter_case.h"
 
 #include "common/base/macros.h"
@@ -11,7 +12,7 @@ TEST(case_mapping_is_one_to_one)
         CHECK_INT(letter_upper(pairs[i].lower), pairs[i].upper);
         CHECK_INT(letter_lower(pairs[i].upper), pairs[i].lower);
     }
-    CHECK_INT(letter_upper(0xdf), 0xdf);                    /* sharp s has no single capital */
+    CHECK_INT(letter_upper(0xdf), 0xdf); /* The German sharp s has no single-character uppercase mapping. */
     CHECK_INT(letter_lower(0x130), 'i');
     CHECK_INT(letter_upper(0x2615), 0x2615);
     CHECK_INT(letter_upper(0xd7), 0xd7);

@@ -1,4 +1,4 @@
-/* The interface of a pipeline, with programs compiled by the real front end. */
+/* Tests the engine's public interface with programs compiled from VPL source. */
 #include "worker/engine/pipeline.h"
 
 #include <stdio.h>
@@ -9,7 +9,8 @@
 #include "common/vpl/program.h"
 #include "tests/unit/test.h"
 
-struct rig {                                                /* a pipeline and what it said, a line an output */
+/* A pipeline under test and its outputs, recorded one per line. */
+struct rig {
     struct program *program;
     struct pipeline *pipeline;
     struct diag_list why;
@@ -71,7 +72,7 @@ static bool is_conserved(const struct rig *rig)
 static const char *const simple = "connector Mq = mqtt(host: \"h\")\n"
                                   "stream S = E.from(Mq, topic: \"in/+\", dead_letter: \"dead\").where(v > 1).to(Mq, topic: \"out\", qos: 0, retain: true)\n";
 
-TEST(each_input_ends_in_exactly_one_counter)
+TEST(each_input_is_counted_under_exactly_one_outcome)
 {
     struct rig rig;
     CHECK(rig_open(&rig, simple));
@@ -97,7 +98,7 @@ TEST(each_input_ends_in_exactly_one_counter)
     rig_close(&rig);
 }
 
-TEST(an_input_whose_only_output_is_dropped_has_failed)
+TEST(input_fails_when_its_only_output_is_dropped)
 {
     struct rig rig;
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
@@ -125,7 +126,7 @@ TEST(an_output_over_the_payload_limit_is_dropped_and_counted)
     rig_close(&rig);
 }
 
-TEST(injected_events_match_every_subscription_and_are_written_like_built_ones)
+TEST(injected_events_match_every_source_and_are_serialized)
 {
     struct rig rig;
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
@@ -153,7 +154,7 @@ TEST(injected_events_match_every_subscription_and_are_written_like_built_ones)
     rig_close(&rig);
 }
 
-TEST(equal_filters_are_one_subscription_with_the_highest_qos)
+TEST(equal_filters_merge_into_one_subscription_with_the_highest_qos)
 {
     struct rig rig;
     uint32_t count;
@@ -170,7 +171,7 @@ TEST(equal_filters_are_one_subscription_with_the_highest_qos)
     rig_close(&rig);
 }
 
-TEST(a_filter_inside_another_is_left_to_that_one)
+TEST(filter_covered_by_another_is_not_subscribed_separately)
 {
     struct rig rig;
     uint32_t count;
@@ -186,7 +187,7 @@ TEST(a_filter_inside_another_is_left_to_that_one)
     rig_close(&rig);
 }
 
-TEST(a_global_without_value_refuses_the_program)
+TEST(global_that_evaluates_to_null_is_an_error)
 {
     struct rig rig;
     CHECK(!rig_open(&rig, "let a = 1\nlet b = sqrt(0 - a)\nlet c = null\n"));
@@ -203,18 +204,18 @@ static void check_hint(const char *source, const char *hint)
     CHECK_STR(rig.why.items[rig.why.count - 1].hint, hint);
     rig_close(&rig);
 }
-TEST(the_hint_of_a_global_without_value_names_the_part_that_has_none)
+TEST(hint_for_a_null_global_names_the_subexpression)
 {
-    check_hint("let a = 3 * (2 + sqrt(0 - 1)) - len([1, 2])\n", "`sqrt` at 1:18 gives null");
-    check_hint("let a = 1 / 0\n", "`divide` at 1:9 gives null");
-    check_hint("let a = (sqrt(0 - 1) ?? 2) * [1, 2][7]\n", "`index` at 1:30 gives null");
-    check_hint("let a = null\nlet b = if true then max(1, a) else 2\n", "`a` at 2:29 gives null");
-    check_hint("fn f(x): x / 0\nlet a = max(1, f(3))\n", "`f` at 2:16 gives null");
-    check_hint("fn f(n): if n > 0 then f(n - 1) + f(n - 1) else 1\nlet a = f(60)\n", "the globals take too much work");
-    check_hint("let a = {x: 1}\nlet b = a.x.y\n", "`member` at 2:9 gives null");
+    check_hint("let a = 3 * (2 + sqrt(0 - 1)) - len([1, 2])\n", "`sqrt` at 1:18 evaluates to null");
+    check_hint("let a = 1 / 0\n", "`divide` at 1:9 evaluates to null");
+    check_hint("let a = (sqrt(0 - 1) ?? 2) * [1, 2][7]\n", "`index` at 1:30 evaluates to null");
+    check_hint("let a = null\nlet b = if true then max(1, a) else 2\n", "`a` at 2:29 evaluates to null");
+    check_hint("fn f(x): x / 0\nlet a = max(1, f(3))\n", "`f` at 2:16 evaluates to null");
+    check_hint("fn f(n): if n > 0 then f(n - 1) + f(n - 1) else 1\nlet a = f(60)\n", "evaluating the globals exceeded the step limit");
+    check_hint("let a = {x: 1}\nlet b = a.x.y\n", "`member` at 2:9 evaluates to null");
 }
 
-TEST(the_clock_never_goes_back)
+TEST(pipeline_clock_is_monotonic)
 {
     struct rig rig;
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\").emit(t: now())\n"));
@@ -238,7 +239,7 @@ TEST(log_lines_are_limited_per_second)
     rig_close(&rig);
 }
 
-TEST(looking_at_outputs_does_not_change_what_a_program_computes)
+TEST(inspecting_outputs_does_not_affect_results)
 {
     const char *source = "connector Mq = mqtt(host: \"h\")\nfn busy(n):\n    var s = 0\n    for i in n: s := s + len(l)\n    s\n"
                          "stream S = E.from(Mq, topic: \"in\").to(Mq, topic: \"a\").to(Mq, topic: \"b\").emit(x: busy(9000)).to(Mq, topic: \"c\")\n";
@@ -254,7 +255,7 @@ TEST(looking_at_outputs_does_not_change_what_a_program_computes)
     rig_close(&rig);
 }
 
-TEST(a_source_with_a_sequence_tells_the_number_of_each_input)
+TEST(source_reports_the_sequence_number_of_each_input)
 {
     struct rig rig;
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\", sequence: \"n\")\n"
@@ -262,15 +263,16 @@ TEST(a_source_with_a_sequence_tells_the_number_of_each_input)
                          "stream B = X.from(Mq, topic: \"b\").to(Mq, topic: \"out\")\n"
                          "stream C = X.from(Mq, topic: \"c\", share: \"g\").to(Mq, topic: \"out\")\n"));
     static const struct { const char *topic, *payload; enum pipeline_number numbered; uint64_t number; } cases[] = {
-        { "a", "{\"v\":0,\"id\":7}", PIPELINE_NUMBERED, 7 },             /* filtered, and counted all the same */
+        { "a", "{\"v\":0,\"id\":7}", PIPELINE_NUMBERED, 7 }, /* A filtered event still reports its number. */
         { "a", "{\"v\":2,\"id\":9007199254740991}", PIPELINE_NUMBERED, PIPELINE_NUMBER_MAX },
         { "a", "{\"v\":2,\"id\":9007199254740992}", PIPELINE_NUMBER_MISSING, 0 },
         { "a", "{\"v\":2,\"id\":-1}", PIPELINE_NUMBER_MISSING, 0 },
         { "a", "{\"v\":2,\"id\":1.0}", PIPELINE_NUMBER_MISSING, 0 },
         { "a", "{\"v\":2,\"id\":\"8\"}", PIPELINE_NUMBER_MISSING, 0 },
         { "a", "{\"v\":2,\"n\":8}", PIPELINE_NUMBER_MISSING, 0 },
-        { "b", "{\"v\":2,\"n\":8}", PIPELINE_NUMBERED, 8 },              /* the connector's default */
-        { "c", "{\"v\":2,\"n\":8}", PIPELINE_NOT_NUMBERED, 0 },          /* others get the numbers in between */
+        { "b", "{\"v\":2,\"n\":8}", PIPELINE_NUMBERED, 8 }, /* This source uses the connector's sequence field. */
+        /* Gaps are normal in a shared subscription, so its numbers are not tracked. */
+        { "c", "{\"v\":2,\"n\":8}", PIPELINE_NOT_NUMBERED, 0 },
         { "a", "{", PIPELINE_NOT_NUMBERED, 0 },
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
@@ -283,14 +285,14 @@ TEST(a_source_with_a_sequence_tells_the_number_of_each_input)
     rig_close(&rig);
 }
 
-TEST(events_with_times_of_their_own_wait_for_each_other_and_not_for_the_wall_clock)
+TEST(event_time_watermark_ignores_the_wall_clock)
 {
     struct rig rig;
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
                          "stream S = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 1s, max_ahead: 1m).emit(ts).to(Mq, topic: \"out\")\n"));
     rig.now_ms = 5000000;
     CHECK_STR(give(&rig, 0, "in", "{\"ts\":4990000}"), "");
-    CHECK_INT(rig.result.fate, PIPELINE_PASSED);            /* it is held */
+    CHECK_INT(rig.result.fate, PIPELINE_PASSED); /* The event is buffered until the watermark reaches it. */
     CHECK_STR(give(&rig, 0, "in", "{\"ts\":5060001}"), "");
     CHECK_STR(rig.result.reason, "time_ahead");
     CHECK_STR(give(&rig, 0, "in", "{\"ts\":\"\"}"), "");
@@ -307,11 +309,11 @@ TEST(events_with_times_of_their_own_wait_for_each_other_and_not_for_the_wall_clo
     rig_close(&rig);
 }
 
-TEST(a_timer_begins_with_the_clock_and_in_one_replica)
+TEST(timer_starts_with_the_clock_and_runs_in_one_replica)
 {
     struct rig rig;
     CHECK(rig_open(&rig, "stream Beat = timer(10s)"));
-    CHECK_INT(pipeline_due_ms(rig.pipeline), 0);            /* at once: the clock has to begin */
+    CHECK_INT(pipeline_due_ms(rig.pipeline), 0); /* The pipeline is due immediately so that its clock gets started. */
     pipeline_advance(rig.pipeline, 1000000007000);
     CHECK_STR(text_builder_cstr(&rig.said), "");
     CHECK_INT(pipeline_due_ms(rig.pipeline), 1000000010000);
@@ -325,7 +327,7 @@ TEST(a_timer_begins_with_the_clock_and_in_one_replica)
     rig_close(&rig);
 }
 
-TEST(a_timer_that_an_update_changes_is_not_missed_but_what_stands_behind_it_is)
+TEST(changing_a_timer_reports_a_reset_only_for_downstream_state)
 {
     struct rig old, new;
     struct bytes_buffer state = { 0 };
@@ -344,7 +346,8 @@ TEST(a_timer_that_an_update_changes_is_not_missed_but_what_stands_behind_it_is)
     rig_close(&new);
 }
 
-/* Another program goes on with what `rig` remembers; `said` is what it has forgotten. Each connector is a route, as in a worker. */
+/* Replaces the rig's program with `source` and restores the previous state. Returns the message that describes any
+ * state reset. As in a worker, each connector gets its own route. */
 static const char *update(struct rig *rig, const char *source)
 {
     struct bytes_buffer state = { 0 };
@@ -360,7 +363,7 @@ static const char *update(struct rig *rig, const char *source)
 }
 #define MQ "connector Mq = mqtt(host: \"h\")\n"
 
-TEST(events_that_waited_before_an_update_without_lateness_run_each_as_itself)
+TEST(buffered_events_survive_an_update_that_removes_allowed_lateness)
 {
     struct rig rig;
     CHECK(rig_open(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 1s).where(v > 1)"));
@@ -373,7 +376,7 @@ TEST(events_that_waited_before_an_update_without_lateness_run_each_as_itself)
 #define PLANT(name, filter) "connector " name " = mqtt(host: \"" name "\")\n" \
                             "stream Of" name " = E.from(" name ", topic: \"" filter "\", time: ts, allowed_lateness: 1s).where(ts > 0)\n"
 
-TEST(an_event_that_waited_before_an_update_stays_with_its_connector)
+TEST(buffered_event_keeps_its_connector_across_an_update)
 {
     static const struct { const char *before, *after, *said; } cases[] = {
         { PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in") PLANT("A", "in"), "terminal OfA {\"ts\":5} {\"ts\":5}\n" },
@@ -386,7 +389,7 @@ TEST(an_event_that_waited_before_an_update_stays_with_its_connector)
         struct rig rig;
         CHECK(rig_open(&rig, cases[i].before));
         CHECK_STR(give(&rig, 1, "in", "{\"ts\":5}"), "");
-        CHECK_STR(update(&rig, cases[i].after), *cases[i].said != '\0' ? "" : "the update changed the source of events that wait for their time: 1");
+        CHECK_STR(update(&rig, cases[i].after), *cases[i].said != '\0' ? "" : "the update changed the source of buffered events (1 dropped)");
         text_builder_clear(&rig.said);
         pipeline_run_waiting(rig.pipeline);
         CHECK_STR(text_builder_cstr(&rig.said), cases[i].said);
@@ -394,7 +397,7 @@ TEST(an_event_that_waited_before_an_update_stays_with_its_connector)
     }
 }
 
-TEST(the_clock_begins_anew_with_an_update_that_leaves_nothing_of_what_was_remembered)
+TEST(clock_resets_if_an_update_resets_all_state)
 {
     struct rig rig;
     CHECK(rig_open(&rig, MQ "stream S = E.from(Mq, topic: \"in\").window(1m)"));
@@ -411,7 +414,7 @@ TEST(the_clock_begins_anew_with_an_update_that_leaves_nothing_of_what_was_rememb
 
 #define SELDOM MQ "stream A = E.from(Mq, topic: \"in\", time: ts).where(alarm).window(1m)\n"
 
-TEST(the_clock_goes_on_for_a_stream_that_an_update_leaves_as_it_is_though_it_remembers_nothing)
+TEST(clock_is_preserved_for_an_unchanged_stream_with_empty_state)
 {
     struct rig rig;
     CHECK(rig_open(&rig, SELDOM "stream B = E.window(1m)"));
@@ -442,7 +445,8 @@ TEST(the_events_of_a_message_keep_their_topic_while_the_clock_catches_up)
     rig_close(&rig);
 }
 
-/* In the state stands `to`, so far behind the first place of `from`. */
+/* Corrupts a snapshot of `program` and checks that the snapshot is rejected. The bytes `replacement` are written
+ * `offset` bytes after the start of the first occurrence of `marker`. */
 static void check_refused(const char *program, struct bytes from, size_t behind, struct bytes to)
 {
     const char *payload = "{\"event_type\":\"A\",\"k\":\"some text\"}";
@@ -457,7 +461,7 @@ static void check_refused(const char *program, struct bytes from, size_t behind,
     CHECK_INT(pipeline_replace_state(rig.pipeline, bytes_buffer_view(&state)), 0);
     memcpy(at + behind, to.data, to.length);
     CHECK_INT(pipeline_replace_state(rig.pipeline, bytes_buffer_view(&state)), ERR_CORRUPT);
-    CHECK(pipeline_has_state(rig.pipeline));                /* goes on with its own */
+    CHECK(pipeline_has_state(rig.pipeline)); /* The pipeline keeps its existing state. */
     pipeline_free(rig.pipeline);
     CHECK_INT(pipeline_create(&rig.pipeline, rig.program, &(struct pipeline_options){ 0 }, &rig.why), 0);
     CHECK_INT(pipeline_read_state(rig.pipeline, bytes_buffer_view(&state), &forgotten), ERR_CORRUPT);
@@ -466,22 +470,23 @@ static void check_refused(const char *program, struct bytes from, size_t behind,
     bytes_buffer_free(&state);
     rig_close(&rig);
 }
-TEST(a_state_that_its_operators_cannot_have_left_is_refused_as_a_whole)
+TEST(inconsistent_snapshot_is_rejected_entirely)
 {
     const struct bytes never = bytes_of("\xff\xff\xff\xff\xff\xff\xff\x7f", 8), held = bytes_of("some text", 9);
-    /* a time, of an operator that has no timers */
+    /* Set a deadline on an operator that has no timers. */
     check_refused("stream T = A.distinct(k)", never, 0, bytes_of("\1\0\0\0\0\0\0\0", 8));
-    /* long ago: its window would end again and again */
+    /* Set a deadline so far in the past that the window would fire almost endlessly. */
     check_refused("stream T = A.window(1ms, keep: 1h).aggregate(n: count())", bytes_of("\xe9\3\0\0\0\0\0\0", 8), 0, bytes_of("\0\0\0\0\0\0\0\x80", 8));
-    /* rows without bytes: so many of them are no state */
+    /* Set an impossibly large count of zero-length rows. */
     check_refused("stream T = A.window(50).aggregate(n: count())", never, 16, bytes_of("\xff\xff\xff\xff", 4));
-    /* a step that the sequence does not have: behind what the run has kept, its end and what it compares next */
+    /* Set a step index that the sequence does not have. The index follows the run's retained value, its deadline and
+     * its next comparison value. */
     check_refused("stream T = A as a -> B as b .emit(k: a.k)", held, held.length + 16, bytes_of("\x40", 1));
-    /* no UTF-8 */
+    /* Put invalid UTF-8 in a stored string. */
     check_refused("stream T = A.window(5).aggregate(k: last(k))", held, 0, bytes_of("\xff", 1));
 }
 
-TEST(operators_forget_when_replicas_share_events_out_in_another_way_and_say_so)
+TEST(partitioning_change_resets_state_and_reports_it)
 {
     struct rig rig;
     struct pipeline *two = NULL, *three = NULL;
@@ -495,7 +500,7 @@ TEST(operators_forget_when_replicas_share_events_out_in_another_way_and_say_so)
     pipeline_batch_end(two);
     pipeline_write_state(two, &state);
     CHECK_INT(pipeline_read_state(three, bytes_buffer_view(&state), &forgotten), 0);
-    CHECK_STR(text_builder_cstr(&forgotten), "the update changed how replicas share events out: A, B");
+    CHECK_STR(text_builder_cstr(&forgotten), "the update changed the partitioning of A, B");
     CHECK(!pipeline_has_state(three));
     text_builder_free(&forgotten);
     bytes_buffer_free(&state);
@@ -504,7 +509,7 @@ TEST(operators_forget_when_replicas_share_events_out_in_another_way_and_say_so)
     rig_close(&rig);
 }
 
-TEST(operators_are_called_as_they_are_written)
+TEST(operator_statistics_use_vpl_names)
 {
     struct rig rig;
     struct text_builder words = { 0 };
@@ -519,7 +524,7 @@ TEST(operators_are_called_as_they_are_written)
     rig_close(&rig);
 }
 
-TEST(each_source_tells_how_many_of_its_events_were_late)
+TEST(each_source_counts_its_late_events)
 {
     struct rig rig;
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
@@ -532,16 +537,18 @@ TEST(each_source_tells_how_many_of_its_events_were_late)
     (void)pipeline_measure(rig.pipeline);
     struct pipeline_operator a = pipeline_operator(rig.pipeline, 0), b = pipeline_operator(rig.pipeline, 2);
     CHECK(text_is(a.stream, "A") && text_is(b.stream, "B") && strcmp(a.name, "from") == 0 && a.position == 0);
-    CHECK(a.events_in == 3 && a.events_out == 1 && a.late == 1 && a.partitions == 1 && a.bytes > 0);          /* that without a time was rejected */
+    /* The event without a timestamp was rejected and is not counted here. */
+    CHECK(a.events_in == 3 && a.events_out == 1 && a.late == 1 && a.partitions == 1 && a.bytes > 0);
     CHECK(b.events_in == 1 && b.events_out == 0 && b.late == 1 && b.partitions == 0);
     struct pipeline_operator c = pipeline_operator(rig.pipeline, 3);
-    CHECK(c.events_in == 4 && c.events_out == 1 && c.late == 2);               /* what came by "b" is an E for it */
+    /* Stream C also reads the message on topic "b" as an event of type E. */
+    CHECK(c.events_in == 4 && c.events_out == 1 && c.late == 2);
     pipeline_reset_counters(rig.pipeline);
     CHECK_INT((int64_t)pipeline_operator(rig.pipeline, 0).late, 0);
     rig_close(&rig);
 }
 
-/* "S where 3 1": three came, one went on. */
+/* Formats the counters of all operators. For example, "S where 3 1" means three events in and one event out. */
 static const char *passage(struct rig *rig)
 {
     text_builder_clear(&rig->said);
@@ -552,7 +559,7 @@ static const char *passage(struct rig *rig)
     return text_builder_cstr(&rig->said);
 }
 
-TEST(each_operator_tells_how_many_events_came_and_went_on)
+TEST(each_operator_counts_events_in_and_out)
 {
     static const char *const source = "connector Mq = mqtt(host: \"h\")\n"
                                       "fn twice(v: int):\n    emit D(v: v)\n    emit D(v: v + 1)\n"
@@ -578,8 +585,8 @@ TEST(each_operator_tells_how_many_events_came_and_went_on)
     rig_close(&rig);
 }
 
-/* Each of them came with an input that had steps of its own. */
-TEST(events_that_an_operator_gives_at_once_all_reach_the_next_stream)
+/* Each buffered event came from a separate input, so the events must not have to share one step budget. */
+TEST(all_events_flushed_by_a_window_reach_the_next_stream)
 {
     enum { COUNT = 20000 };
     struct rig rig;
@@ -598,9 +605,9 @@ TEST(events_that_an_operator_gives_at_once_all_reach_the_next_stream)
     rig_close(&rig);
 }
 
-TEST(what_a_window_had_kept_comes_out_however_much_it_is)
+TEST(window_flush_is_not_limited_by_the_output_budget)
 {
-    enum { COUNT = 18, EVENT_BYTES = 1000000 };              /* more than one input may cause */
+    enum { COUNT = 18, EVENT_BYTES = 1000000 }; /* The total exceeds the output limit for a single input. */
     struct rig rig;
     static char payload[EVENT_BYTES + 1];
     memset(payload, 'x', EVENT_BYTES);
@@ -631,7 +638,7 @@ TEST(a_window_has_a_result_for_each_of_many_groups)
     rig_close(&rig);
 }
 
-TEST(limits_that_a_timer_reaches_are_counted)
+TEST(limit_errors_in_timer_streams_are_counted)
 {
     struct rig rig;
     CHECK(rig_open(&rig, "fn forever(x):\n    while true:\n        x\n    x\nstream Beat = timer(10s).emit(n: forever(1))"));
@@ -641,8 +648,8 @@ TEST(limits_that_a_timer_reaches_are_counted)
     rig_close(&rig);
 }
 
-/* Each has events of its own, but all see the others go by. */
-TEST(replicas_have_one_clock)
+/* Each replica processes only its own partitions, but every event advances the clock of all replicas. */
+TEST(replicas_have_the_same_event_time)
 {
     static const char *const payloads[] = { "{\"ts\":0,\"dev\":\"a\"}", "{\"ts\":1000,\"dev\":\"b\"}", "{\"ts\":2000,\"dev\":\"c\"}",
                                             "{\"ts\":3000,\"dev\":\"d\"}" };
@@ -656,7 +663,8 @@ TEST(replicas_have_one_clock)
         for (size_t k = 0; k < ARRAY_COUNT(payloads); k++)
             pipeline_input(replicas[i], 0, TEXT("in"), bytes_of(payloads[k], strlen(payloads[k])), 5000, &rig.result);
     }
-    for (char dev = 'a'; dev <= 'd'; dev++) {               /* the last one's window is open, wherever it is */
+    /* Only the window of the last device is still open, regardless of its replica. */
+    for (char dev = 'a'; dev <= 'd'; dev++) {
         char result[16];
         (void)snprintf(result, sizeof result, " {\"dev\":\"%c\"}", dev);
         CHECK_INT(strstr(text_builder_cstr(&rig.said), result) != NULL, dev < 'd');
@@ -665,8 +673,9 @@ TEST(replicas_have_one_clock)
     rig_close(&rig);
 }
 
-/* The same results in the same order, whether the clock stops on its way or not, and wherever the pipeline goes on. */
-TEST(a_clock_that_jumps_far_gets_there_in_steps)
+/* Catching up in steps, with a snapshot and restore between steps, must produce the same outputs in the same order as
+ * catching up at once. */
+TEST(large_clock_jump_is_processed_in_steps)
 {
     static const char *const lateness[] = { "", ", allowed_lateness: 2s" };
     for (size_t way = 0; way < 2; way++) {
@@ -703,8 +712,8 @@ TEST(a_clock_that_jumps_far_gets_there_in_steps)
     }
 }
 
-/* Only those that need the values see the newest ones alone. */
-TEST(a_limit_of_values_changes_no_count_beside_them)
+/* Only aggregates that store individual values, such as median, are limited to the newest events. */
+TEST(window_value_limit_does_not_affect_incremental_aggregates)
 {
     struct rig rig;
     char payload[64];
@@ -721,7 +730,7 @@ TEST(a_limit_of_values_changes_no_count_beside_them)
     rig_close(&rig);
 }
 
-TEST(a_window_keeps_no_pane_that_its_next_result_does_not_need)
+TEST(window_discards_panes_that_it_no_longer_needs)
 {
     struct rig rig;
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
@@ -733,7 +742,7 @@ TEST(a_window_keeps_no_pane_that_its_next_result_does_not_need)
     rig_close(&rig);
 }
 
-TEST(the_best_of_a_window_are_found_among_any_number_of_events)
+TEST(top_is_not_affected_by_the_window_value_limit)
 {
     struct rig rig;
     char payload[64];
@@ -749,7 +758,7 @@ TEST(the_best_of_a_window_are_found_among_any_number_of_events)
     rig_close(&rig);
 }
 
-TEST(values_that_no_array_holds_are_left_out_of_collect_and_counted)
+TEST(collect_drops_values_beyond_the_array_limit_and_counts_an_error)
 {
     struct rig rig;
     char payload[64];
@@ -768,8 +777,8 @@ TEST(values_that_no_array_holds_are_left_out_of_collect_and_counted)
     rig_close(&rig);
 }
 
-/* Its result looks like that of events without a key. */
-TEST(a_key_that_is_too_long_to_be_shown_is_counted)
+/* The output omits an oversized key, so only the error counter distinguishes this case from a missing key. */
+TEST(key_too_long_for_the_output_counts_as_an_error)
 {
     struct rig rig;
     struct text_builder payload = { 0 };
@@ -784,8 +793,8 @@ TEST(a_key_that_is_too_long_to_be_shown_is_counted)
     rig_close(&rig);
 }
 
-/* Each has a timer, too. */
-TEST(of_more_than_a_million_keys_in_one_second_the_oldest_go_and_are_counted)
+/* Each key also has a window timer, which must be removed on eviction. */
+TEST(oldest_partitions_are_evicted_at_the_limit_and_counted)
 {
     struct rig rig;
     char payload[64];
@@ -798,7 +807,8 @@ TEST(of_more_than_a_million_keys_in_one_second_the_oldest_go_and_are_counted)
     CHECK(pipeline_wants_prefetch(rig.pipeline));
     static const char *const coming[] = { "{\"k\":7}", "{\"k\": 1234567890123456789012345}", "{\"x\":1,\"k\":\"press\"}",
                                           "\"k\":\xff\xff\xff\xff\xff\xff\xff\xff" };
-    for (size_t i = 0; i < ARRAY_COUNT(coming); i++) {      /* any bytes, cut anywhere; and they do not count */
+    /* Prefetching must tolerate invalid or truncated payloads and must not change the state. */
+    for (size_t i = 0; i < ARRAY_COUNT(coming); i++) {
         for (size_t length = strlen(coming[i]); length > 0; length--) {
             char *cut = memcpy(mem_alloc(length), coming[i], length);
             pipeline_prefetch(rig.pipeline, bytes_of(cut, length));
@@ -818,16 +828,18 @@ TEST(of_more_than_a_million_keys_in_one_second_the_oldest_go_and_are_counted)
     rig_close(&rig);
 }
 
-/* 64 KB for each of 5,000 results: together more than a turn has. */
+/* This condition allocates 64 KB per event. For 5,000 results, the total exceeds the memory budget of a single
+ * input. */
 #define COSTLY ".where(len(range(4000 + n)) > 0)"
 
-TEST(what_leaves_an_operator_in_one_turn_does_not_use_up_the_memory_of_that_turn)
+TEST(results_emitted_together_do_not_share_a_memory_budget)
 {
     static const char *const streams[] = {
         "In.window(1s)" COSTLY,
         "In.window(1s).partition_by(k).aggregate(n: count())" COSTLY,
         "In where n == 1 as a -> In where n == 0 as b .within(1m).emit(n: a.n)" COSTLY,
-        "Held.partition_by(k).window(2s).aggregate(n: count())" COSTLY,       /* they end when Held gives its last event */
+        /* These windows close when the stream Held emits its last event. */
+        "Held.partition_by(k).window(2s).aggregate(n: count())" COSTLY,
     };
     for (size_t i = 0; i < ARRAY_COUNT(streams); i++) {
         struct rig rig;
@@ -847,7 +859,7 @@ TEST(what_leaves_an_operator_in_one_turn_does_not_use_up_the_memory_of_that_turn
     }
 }
 
-TEST(a_loop_that_reads_its_own_events_takes_no_more_than_it_may_of_ten_thousand_equal_ones)
+TEST(self_referencing_sequence_loop_is_capped_at_the_event_limit)
 {
     struct rig rig;
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\")\n"
@@ -859,8 +871,9 @@ TEST(a_loop_that_reads_its_own_events_takes_no_more_than_it_may_of_ten_thousand_
     rig_close(&rig);
 }
 
-/* Each event begins a run, and each run has all events since: what a condition unpacks of them costs steps, what it does not read costs none. */
-TEST(runs_that_unpack_their_loops_for_each_event_spend_steps)
+/* Every event starts a run (a partial match), and each run accumulates all later events. A condition is charged steps
+ * only for the stored events that it decodes. */
+TEST(decoding_loop_events_is_charged_to_the_step_budget)
 {
     static const char *const reads[] = { "b.v", "b[-1].v" };
     for (size_t k = 0; k < ARRAY_COUNT(reads); k++) {
@@ -876,8 +889,9 @@ TEST(runs_that_unpack_their_loops_for_each_event_spend_steps)
     }
 }
 
-/* Each run gives a match with each event, and that has all events since the run began. Of 250 runs the i-th has 251 - i events of 1 KiB: 32 MB. */
-TEST(of_matches_whose_loops_are_too_much_for_one_event_the_later_ones_are_left_out_and_counted)
+/* The last event completes every run, and each match contains all events since its run started. With 250 runs and
+ * events of 1 KiB, the matches total 32 MB. */
+TEST(matches_beyond_the_size_budget_are_dropped_and_counted)
 {
     static const unsigned runs[] = { 150, 250 };
     for (size_t k = 0; k < ARRAY_COUNT(runs); k++) {

@@ -1,9 +1,9 @@
-/* Pieces of memory that are used again. */
+/* Tests the pool allocator for operator state. */
 #include "worker/engine/pool.h"
 
 #include "tests/unit/test.h"
 
-TEST(a_piece_has_room_for_what_was_asked_and_little_more)
+TEST(size_classes_have_bounded_overhead)
 {
     for (size_t size = 1; size < 70000; size++) {
         size_t room = pool_room(size);
@@ -11,7 +11,7 @@ TEST(a_piece_has_room_for_what_was_asked_and_little_more)
     }
 }
 
-TEST(sizes_that_nobody_wants_any_more_make_room_for_those_that_come_and_go)
+TEST(unused_size_classes_are_evicted_from_the_cache)
 {
     static void *old[40000];
     struct pool pool = { 0 };
@@ -36,7 +36,7 @@ static void come_and_go(struct pool *pool, size_t size)
     for (size_t i = 0; i < count; i++) pool_free(pool, pieces[i], size);
 }
 
-TEST(bursts_of_ever_other_sizes_do_not_pile_up_spare_memory)
+TEST(bursts_of_different_sizes_do_not_accumulate_free_memory)
 {
     struct pool pool = { 0 };
     for (size_t size = 64; size < 1024; size += 16) come_and_go(&pool, size);
@@ -44,7 +44,7 @@ TEST(bursts_of_ever_other_sizes_do_not_pile_up_spare_memory)
     pool_close(&pool);
 }
 
-TEST(spare_memory_goes_back_while_a_state_of_other_sizes_grows_slowly)
+TEST(spare_memory_is_released_while_other_size_classes_grow)
 {
     struct pool pool = { 0 };
     void *pieces[2];

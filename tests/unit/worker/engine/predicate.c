@@ -1,4 +1,5 @@
-/* A simple condition runs without the machine. The machine is the oracle: `(c) == true` means the same and only exists as code. */
+/* Tests the fast path that evaluates simple conditions without the VM. Each condition `c` is compared with `(c) ==
+ * true`, which is equivalent but always runs on the VM. */
 #include <inttypes.h>
 
 #include "common/base/err.h"
@@ -57,7 +58,8 @@ static void on_output(void *self, const struct pipeline_output *output)
     *taken |= text_is(output->stream, "Tree") ? 1 : 2;
 }
 
-/* How many of the events were judged; 0 if the front end refuses the condition. */
+/* Checks that the fast path and the VM agree on each message. Returns the number of messages compared, or 0 if the
+ * condition does not compile. */
 static unsigned compare(const char *condition, const char *const *messages, unsigned count)
 {
     struct text_builder source = { 0 };
@@ -74,7 +76,7 @@ static unsigned compare(const char *condition, const char *const *messages, unsi
             struct pipeline_result result;
             taken = 0;
             pipeline_inject(pipeline, TEXT("E"), bytes_of(messages[judged], strlen(messages[judged])), 5, &result);
-            if (taken == 1 || taken == 2) test_fail(__FILE__, __LINE__, "%s: %s is taken by %u", condition, messages[judged], taken);
+            if (taken == 1 || taken == 2) test_fail(__FILE__, __LINE__, "%s: %s matched only in evaluator %u (1 = fast path, 2 = VM)", condition, messages[judged], taken);
             pipeline_batch_end(pipeline);
         }
     }
@@ -85,7 +87,7 @@ static unsigned compare(const char *condition, const char *const *messages, unsi
     return judged;
 }
 
-TEST(conditions_without_the_machine_mean_what_their_code_means)
+TEST(predicate_fast_path_matches_the_vm)
 {
     struct rng rng;
     struct text_builder condition = { 0 };
@@ -100,7 +102,8 @@ TEST(conditions_without_the_machine_mean_what_their_code_means)
     CHECK(judged > 300);
 }
 
-static const char *decimal_text(char out[32], int64_t digits, unsigned decimals)   /* digits / 10^decimals */
+/* Formats digits / 10^decimals as a decimal number. */
+static const char *decimal_text(char out[32], int64_t digits, unsigned decimals)
 {
     uint64_t power = 1, all = (uint64_t)(digits < 0 ? -digits : digits);
     for (unsigned i = 0; i < decimals; i++) power *= 10;
@@ -109,8 +112,9 @@ static const char *decimal_text(char out[32], int64_t digits, unsigned decimals)
     return out;
 }
 
-/* Most numbers of messages are compared as decimals, without becoming doubles: also where a double is next to its constant. */
-TEST(a_decimal_next_to_a_constant_is_on_its_right_side)
+/* The fast path compares most numbers as decimals, without converting them to doubles. The result must be correct even
+ * for values very close to the constant. */
+TEST(decimals_close_to_a_constant_compare_correctly)
 {
     static const char *const operators[] = { "==", "!=", "<", "<=", ">", ">=" };
     static const uint64_t sizes[] = { 10, 1000, 100000, 100000000, 100000000000 };
@@ -122,7 +126,8 @@ TEST(a_decimal_next_to_a_constant_is_on_its_right_side)
         unsigned decimals = (unsigned)rng_below(&rng, 8);
         int64_t digits = (int64_t)rng_below(&rng, sizes[rng_below(&rng, ARRAY_COUNT(sizes))]) * (rng_below(&rng, 2) == 0 ? 1 : -1);
         snprintf(condition, sizeof condition, "a %s %s", pick(&rng, operators, ARRAY_COUNT(operators)), decimal_text(number, digits, decimals));
-        for (int k = 0; k < 9; k++) {                       /* the neighbours, with as many decimals, one more, one less */
+        /* Generate values next to the constant with the same number of decimal places, one more, and one fewer. */
+        for (int k = 0; k < 9; k++) {
             int64_t scaled = k < 3 ? digits : k < 6 ? digits * 10 : digits / 10;
             unsigned scale = k < 3 ? decimals : k < 6 ? decimals + 1 : decimals == 0 ? 0 : decimals - 1;
             snprintf(near[k], sizeof near[k], "{\"a\":%s}", decimal_text(number, scaled + k % 3 - 1, scale));

@@ -1,4 +1,5 @@
-/* Replicas that change their number at one input give, all together, the outputs of one engine that had everything. */
+/* Tests the redistribution of state when the replica count changes. The combined outputs of all replicas must equal the
+ * outputs of a single pipeline that receives every input. */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -8,14 +9,14 @@
 #include "worker/engine/pipeline.h"
 
 #define REPLICAS_MOST 5u
-#define INPUTS_EACH 700u                 /* between two changes */
+#define INPUTS_EACH 700u /* Number of inputs between two rescales. */
 #define SOURCE(options) "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\"" options ")\n"
 
 struct replicas {
     const struct program *program;
     struct pipeline *items[REPLICAS_MOST];
     uint32_t count;
-    uint64_t outputs, sum;               /* of their hashes: in any order */
+    uint64_t outputs, sum; /* `sum` adds up the hashes of the outputs, so it does not depend on their order. */
     struct text_builder forgotten;
 };
 
@@ -41,7 +42,7 @@ static void close_all(struct replicas *all)
     for (uint32_t i = 0; i < all->count; i++) pipeline_free(all->items[i]);
 }
 
-/* What a replica has taken it can hand to a standby. */
+/* Writes and restores a snapshot, to verify that repartitioned state can be replicated to a standby. */
 static int read_back(struct pipeline *pipeline)
 {
     OWNED(bytes_buffer) state = { 0 };
@@ -67,7 +68,7 @@ static int change(struct replicas *all, uint32_t count)
     return rc;
 }
 
-/* Keys of all kinds, and times out of order. */
+/* Sends input number `n` to all replicas. The inputs have keys of every type and out-of-order timestamps. */
 static void give(struct replicas *all, uint32_t n)
 {
     static const char *const odd[] = { "null", "true", "7.0", "7", "2.5", "[1]", "{\"a\":\"b\"}", "\"\"" };
@@ -111,7 +112,7 @@ static void check_like_one(const char *source)
     program_free(program);
 }
 
-TEST(replicas_that_change_their_number_give_the_outputs_of_one_engine)
+TEST(rescaled_replicas_match_a_single_pipeline)
 {
     static const char *const streams[] = {
         "stream T = In.partition_by(k).window(5).aggregate(sum: sum(n))",
@@ -134,7 +135,7 @@ TEST(replicas_that_change_their_number_give_the_outputs_of_one_engine)
     }
 }
 
-TEST(what_is_due_between_the_clocks_of_two_replicas_happens_when_their_shares_are_joined)
+TEST(merging_replicas_fires_timers_due_between_their_clocks)
 {
     struct program *program = compile(SOURCE("") "stream T = In.partition_by(k).window(session: 5s).aggregate(n: count())");
     struct replicas one = { .program = program }, two = { .program = program };
@@ -154,7 +155,7 @@ TEST(what_is_due_between_the_clocks_of_two_replicas_happens_when_their_shares_ar
     program_free(program);
 }
 
-TEST(streams_whose_keys_do_not_show_the_partition_key_begin_anew_and_are_named_once)
+TEST(streams_not_keyed_by_the_partition_key_are_reset_and_reported_once)
 {
     struct program *program = compile(SOURCE("") "stream A = In.partition_by([k, v]).window(500).limit(9)\nstream B = In.partition_by(k).limit(9)\n"
                                                  "stream C = In.distinct()");
@@ -163,13 +164,13 @@ TEST(streams_whose_keys_do_not_show_the_partition_key_begin_anew_and_are_named_o
     for (uint32_t n = 0; n < 200; n++) give(&all, n);
     CHECK(!program_is_keyed_by(program, &program->streams[1], "k") && program_is_keyed_by(program, &program->streams[2], "k"));
     CHECK_INT(change(&all, 3), 0);
-    CHECK_STR(text_builder_cstr(&all.forgotten), "the update changed how replicas share events out: A, C");
+    CHECK_STR(text_builder_cstr(&all.forgotten), "the update changed the partitioning of A, C");
     text_builder_free(&all.forgotten);
     close_all(&all);
     program_free(program);
 }
 
-TEST(a_state_that_is_not_of_the_replica_that_it_is_said_to_be_of_is_refused)
+TEST(snapshot_from_the_wrong_replica_is_rejected)
 {
     struct program *program = compile(SOURCE("") "stream T = In.partition_by(k).window(500)");
     struct replicas before = { .program = program }, next = { .program = program };

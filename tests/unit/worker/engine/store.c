@@ -1,4 +1,4 @@
-/* What operators remember: against a list that is searched from end to end, and read back from bytes in the midst of it. */
+/* Tests the keyed state store against a simple reference model, with periodic snapshots and restores. */
 #include "worker/engine/store.h"
 
 #include <stdlib.h>
@@ -11,7 +11,8 @@
 #define NOBODY UINT32_MAX
 static struct store_form form = { .head = { .values = 1, .bytes = 8 }, .row = { .values = 1, .bytes = 8 }, .cells_max = 40, .bytes_max = SIZE_MAX };
 
-struct plain {                /* the same as an array by key, everything found by looking at all */
+/* Reference model of a store, using arrays indexed by key and linear searches. */
+struct plain {
     bool is_there[KEYS];
     uint64_t born[KEYS], used[KEYS], turn;
     int64_t due_ms[KEYS], number[KEYS], last_row[KEYS];
@@ -22,7 +23,8 @@ static struct key key_at(uint32_t index, char text[32])
     int length = snprintf(text, 32, index % 2 == 0 ? "%u" : "a key that is longer %u", index);
     return (struct key){ .data = text, .length = (uint32_t)length };
 }
-static uint32_t plain_first(const struct plain *plain, int64_t now_ms)         /* that is due */
+/* Returns the key with the earliest deadline at or before now_ms, or NO_KEY. */
+static uint32_t plain_first(const struct plain *plain, int64_t now_ms)
 {
     uint32_t first = NOBODY;
     for (uint32_t i = 0; i < KEYS; i++) {
@@ -53,7 +55,8 @@ static struct bytes_buffer written(const struct store *store)
     store_write(store, &out);
     return out;
 }
-/* Goes on in another store, that has the bytes alone. False if its own bytes are others, or it would come to its limit of memory at another time. */
+/* Replaces the store with a new one restored from its snapshot. Returns false if the new store serializes differently
+ * or accounts for a different amount of memory, which would change when eviction starts. */
 static bool go_on_elsewhere(struct store *store, uint64_t seed)
 {
     struct bytes_buffer before = written(store);
@@ -77,7 +80,7 @@ static bool is_like(struct store *store, const struct plain *plain)
         struct cell *cell = store_find(store, key_at(i, text));
         is_same &= (cell != NULL) == plain->is_there[i];
         if (cell == NULL) continue;
-        cell->used = plain->used[i];                        /* looking is no use of it */
+        cell->used = plain->used[i]; /* Undo the lookup's effect on the LRU order. */
         is_same &= cell->rows_count == 0 || *(int64_t *)cell_row_bytes(store, cell, cell->rows_count - 1) == plain->last_row[i];
         is_same &= *(int64_t *)cell_bytes(store, cell) == plain->number[i] && cell->rows_count == plain->rows[i] && cell->due_ms == plain->due_ms[i];
     }
@@ -103,7 +106,8 @@ static void compare_with_list(bool is_row_apart)
         struct cell *cell = store_make(&store, key_at(index, text));
         *(int64_t *)cell_bytes(&store, cell) = plain.number[index] = round;
         held_set(&store.pool, &cell->head[0], &work, value_string(text_slice(text, rng_below(&rng, 30))));
-        if (rng_below(&rng, 6) == 0) cell->born = plain.born[index] = plain.turn;       /* as sequences do: its run that is next began now */
+        /* Update the creation time, as sequence operators do for their next run. */
+        if (rng_below(&rng, 6) == 0) cell->born = plain.born[index] = plain.turn;
         if (rng_below(&rng, 3) == 0) cell_set_due(&store, cell, plain.due_ms[index] = now_ms + (int64_t)rng_below(&rng, 50));
         if (rng_below(&rng, 2) == 0) {
             held_copy(&store.pool, cell_push(&store, cell), &cell->head[0]);
@@ -130,9 +134,9 @@ static void compare_with_list(bool is_row_apart)
     store_free(&store);
     work_free(&work);
 }
-TEST(a_store_does_what_a_list_would_wherever_it_goes_on) { compare_with_list(false); }
-TEST(the_same_store_may_have_the_bytes_of_its_rows_side_by_side) { compare_with_list(true); }
-TEST(what_was_used_longest_ago_makes_room_in_bytes_too)
+TEST(store_matches_the_model_across_snapshots) { compare_with_list(false); }
+TEST(store_with_separate_row_storage_matches_the_model) { compare_with_list(true); }
+TEST(least_recently_used_cells_are_evicted_at_the_byte_limit)
 {
     struct store_form small = form;
     struct store store;
@@ -149,7 +153,7 @@ TEST(what_was_used_longest_ago_makes_room_in_bytes_too)
     CHECK(store_find(&store, key_at(0, text)) != NULL && store_find(&store, key_at(1, text)) == NULL && store_find(&store, key_at(38, text)) != NULL);
     store_free(&store);
 }
-TEST(bytes_that_are_no_store_are_refused)
+TEST(truncated_store_snapshot_is_rejected)
 {
     struct store store;
     char text[32];
@@ -157,7 +161,7 @@ TEST(bytes_that_are_no_store_are_refused)
     for (uint32_t i = 0; i < 5; i++) (void)cell_push(&store, store_make(&store, key_at(i, text)));
     struct bytes_buffer bytes = written(&store);
     store_free(&store);
-    for (size_t length = 0; length < bytes.length; length++) {                  /* cut anywhere */
+    for (size_t length = 0; length < bytes.length; length++) {
         struct bytes in = bytes_of(bytes.data, length);
         store_init(&store, &form, 1);
         CHECK_INT(store_read(&store, &in), ERR_CORRUPT);
@@ -166,7 +170,7 @@ TEST(bytes_that_are_no_store_are_refused)
     bytes_buffer_free(&bytes);
 }
 
-TEST(no_first_value_of_a_key_makes_the_others_count_for_nothing)
+TEST(composite_key_hash_depends_on_later_values)
 {
     static const uint64_t firsts[] = { 0, KEY_ODD_0, KEY_ODD_1, KEY_ODD_2 };
     for (size_t i = 0; i < ARRAY_COUNT(firsts); i++) {

@@ -1,4 +1,5 @@
-/* The best of events that were divided at random, joined again and moved as bytes now and then, are the best of all. */
+/* Tests the top-N aggregate. Events are split randomly into panes, which are merged and sometimes serialized. The
+ * result must equal the top N of all events. */
 #include "worker/engine/top.h"
 
 #include "common/base/rng.h"
@@ -37,13 +38,13 @@ static void forget(struct top *top)
     held_clear(&pool, &top->shown);
 }
 
-TEST(the_best_of_a_union_are_the_best_of_the_bests)
+TEST(merged_top_n_equals_top_n_of_all_events)
 {
     struct rng rng;
     rng_init(&rng, 5);
     for (int round = 0; round < TEST_MANY(20000, 1000); round++) {
         struct value ranks[EVENTS_MAX], numbers[EVENTS_MAX];
-        struct top panes[EVENTS_MAX + 1] = { 0 };             /* neighbours have neighbouring events */
+        struct top panes[EVENTS_MAX + 1] = { 0 }; /* Adjacent panes contain consecutive ranges of events. */
         uint32_t count = 1 + (uint32_t)rng_below(&rng, EVENTS_MAX), n = 1 + (uint32_t)rng_below(&rng, 8), last = 0;
         bool has_shown = rng_below(&rng, 2) == 0;
         work_begin(&work);

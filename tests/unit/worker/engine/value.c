@@ -1,4 +1,5 @@
-/* Arithmetic, comparison and text of values, without any program. An operand is written as JSON, or as ts(ms) or dur(ms). */
+/* Tests arithmetic, comparison and formatting of VPL values. Operands are written as JSON, as ts(ms) for a timestamp,
+ * or as dur(ms) for a duration. */
 #include "worker/engine/value.h"
 
 #include <stdlib.h>
@@ -62,7 +63,7 @@ static void check_sums(const struct sum *sums, size_t count)
     work = (struct work){ .stream = WORK_NOBODY };
 }
 
-TEST(integers_are_exact_and_become_the_nearest_float_when_they_do_not_fit)
+TEST(integer_arithmetic_is_exact_and_overflows_to_float)
 {
     static const struct sum sums[] = {
         { "1", '+', "2", "3" },
@@ -83,7 +84,7 @@ TEST(integers_are_exact_and_become_the_nearest_float_when_they_do_not_fit)
     check_sums(sums, ARRAY_COUNT(sums));
 }
 
-TEST(floats_follow_ieee_and_what_is_not_finite_is_null)
+TEST(float_arithmetic_follows_ieee_and_non_finite_results_are_null)
 {
     static const struct sum sums[] = {
         { "1", '+', "2.5", "3.5" }, { "0.1", '+', "0.2", "0.30000000000000004" }, { "1.0", '/', "0", "null" }, { "1", '/', "0.0", "null" },
@@ -94,7 +95,7 @@ TEST(floats_follow_ieee_and_what_is_not_finite_is_null)
     check_sums(sums, ARRAY_COUNT(sums));
 }
 
-TEST(times_and_durations_have_their_own_arithmetic)
+TEST(timestamps_and_durations_support_arithmetic)
 {
     static const struct sum sums[] = {
         { "ts(1000)", '+', "dur(500)", "\"1970-01-01T00:00:01.500Z\"" }, { "ts(1000)", '-', "dur(500)", "\"1970-01-01T00:00:00.500Z\"" },
@@ -108,7 +109,7 @@ TEST(times_and_durations_have_their_own_arithmetic)
     check_sums(sums, ARRAY_COUNT(sums));
 }
 
-TEST(everything_else_is_null)
+TEST(operators_return_null_for_unsupported_operands)
 {
     static const struct sum sums[] = {
         { "\"a\"", '+', "\"b\"", "\"ab\"" }, { "\"a\"", '+', "1", "null" }, { "\"a\"", '-', "\"b\"", "null" }, { "null", '+', "1", "null" },
@@ -126,7 +127,7 @@ static const char *order_name(const char *a, const char *b)
     return names[value_compare(read(a), read(b))];
 }
 
-TEST(an_int_and_a_float_are_compared_as_the_real_numbers_they_are)
+TEST(ints_and_floats_are_compared_exactly)
 {
     static const char *const cases[][3] = {
         { "1", "1.0", "=" }, { "1", "1.5", "<" }, { "-1", "-1.5", ">" }, { "2", "1.5", ">" }, { "0", "-0.0", "=" },
@@ -162,7 +163,7 @@ TEST(equality_is_deep_and_equal_values_hash_alike)
     work = (struct work){ .stream = WORK_NOBODY };
 }
 
-TEST(source_text_is_written_as_it_is_but_for_blanks_and_read_like_any_value)
+TEST(raw_json_values_keep_their_notation_except_whitespace)
 {
     struct scan_value source;
     work_begin(&work);
@@ -182,7 +183,7 @@ TEST(source_text_is_written_as_it_is_but_for_blanks_and_read_like_any_value)
     work = (struct work){ .stream = WORK_NOBODY };
 }
 
-TEST(values_made_by_expressions_are_limited)
+TEST(expression_values_have_size_and_depth_limits)
 {
     work_begin(&work);
     static struct value items[LIMIT_EXPRESSION_ELEMENTS_MAX + 1];
@@ -202,7 +203,7 @@ TEST(values_made_by_expressions_are_limited)
     work = (struct work){ .stream = WORK_NOBODY };
 }
 
-TEST(a_spent_budget_stays_spent_and_is_counted_once)
+TEST(exhausted_budget_stays_exhausted_and_is_counted_once)
 {
     work_begin(&work);
     CHECK(work_charge(&work, LIMIT_EVALUATION_STEPS_MAX - 1));

@@ -1,4 +1,4 @@
-/* While a broker is away one connection tries for all. */
+/* Tests the circuit breaker, which lets only one connection retry while a broker is unreachable. */
 #include <stdio.h>
 
 #include "common/base/macros.h"
@@ -43,19 +43,19 @@ static void leave(struct visitor visitors[TURNS])
     for (int i = 0; i < TURNS; i++) gate_leave(&visitors[i].turn);
 }
 
-TEST(while_a_broker_is_away_one_at_a_time_tries_and_an_answer_lets_all_go)
+TEST(one_member_probes_at_a_time_and_a_response_closes_the_breaker)
 {
     struct list gates;
     struct visitor v[TURNS];
     list_init(&gates);
     join(&gates, v, "b1:1883");
-    for (int i = 0; i < TURNS; i++) CHECK(gate_enter(&v[i].turn));               /* nobody knows yet */
+    for (int i = 0; i < TURNS; i++) CHECK(gate_enter(&v[i].turn)); /* The breaker is closed until an attempt fails. */
     for (int i = 0; i < TURNS; i++) CHECK(gate_unanswered(&v[i].turn, "no route"));
     CHECK_INT(sum(v, true), 1);
     CHECK_STR(gate_reason(&v[2].turn), "no route");
     CHECK(!gate_enter(&v[3].turn));
     for (uint32_t round = 0; round < 12; round++) {
-        uint32_t first = round % TURNS;                                          /* who failed waits behind the others */
+        uint32_t first = round % TURNS; /* A failed probe moves to the end of the queue. */
         CHECK_INT(v[first].scouted, 1 + round / TURNS);
         CHECK_INT(v[first].doublings, round);
         CHECK(gate_enter(&v[first].turn));
@@ -68,26 +68,28 @@ TEST(while_a_broker_is_away_one_at_a_time_tries_and_an_answer_lets_all_go)
     leave(v);
     CHECK(list_is_empty(&gates));
 }
-TEST(the_trouble_of_one_connection_keeps_no_other_out)
+TEST(one_failing_connection_does_not_block_the_others)
 {
     struct list gates;
     struct visitor v[TURNS];
     list_init(&gates);
     join(&gates, v, "b1:1883");
     gate_answered(&v[0].turn, true);
-    CHECK(!gate_unanswered(&v[1].turn, "closed by the broker"));                 /* others are up: a matter of its own */
+    /* The breaker stays closed because another member is connected. */
+    CHECK(!gate_unanswered(&v[1].turn, "closed by the broker"));
     CHECK(gate_enter(&v[2].turn));
     gate_lost(&v[0].turn);
     CHECK(gate_unanswered(&v[1].turn, "closed by the broker"));
     CHECK(!gate_enter(&v[2].turn));
     CHECK(gate_enter(&v[1].turn) && gate_unanswered(&v[1].turn, "closed by the broker"));
-    CHECK_INT(v[2].scouted, 1);                                                  /* the next in the queue, not the same again */
-    gate_answered(&v[2].turn, false);                                            /* it was refused, but somebody is there */
+    CHECK_INT(v[2].scouted, 1); /* The next member in the queue becomes the probe. */
+    /* Even a refusal closes the breaker, because it shows that the broker is reachable. */
+    gate_answered(&v[2].turn, false);
     CHECK_INT(v[1].opened, 1);
     leave(v);
     CHECK(list_is_empty(&gates));
 }
-TEST(a_scout_that_leaves_has_a_successor)
+TEST(probe_that_leaves_is_replaced)
 {
     struct list gates;
     struct visitor v[TURNS], other[TURNS];
@@ -95,7 +97,7 @@ TEST(a_scout_that_leaves_has_a_successor)
     join(&gates, v, "b1:1883");
     join(&gates, other, "b2:1883");
     for (int i = 0; i < TURNS; i++) CHECK(gate_unanswered(&v[i].turn, "no route"));
-    for (int i = 0; i < TURNS; i++) CHECK(gate_enter(&other[i].turn));           /* another broker is another matter */
+    for (int i = 0; i < TURNS; i++) CHECK(gate_enter(&other[i].turn)); /* Each broker has its own breaker. */
     for (int i = 0; i < TURNS; i++) {
         CHECK_INT(v[i].scouted, 1);
         gate_leave(&v[i].turn);
@@ -103,7 +105,7 @@ TEST(a_scout_that_leaves_has_a_successor)
     leave(other);
     CHECK(list_is_empty(&gates));
 }
-TEST(without_an_address_everybody_is_free_to_go)
+TEST(member_without_an_address_is_never_blocked)
 {
     struct list gates;
     struct visitor v[TURNS];
@@ -116,7 +118,7 @@ TEST(without_an_address_everybody_is_free_to_go)
     leave(v);
     CHECK(list_is_empty(&gates));
 }
-TEST(a_silent_connection_makes_those_that_are_up_doubt_the_broker)
+TEST(timeout_triggers_liveness_checks_on_connected_members)
 {
     struct list gates;
     struct visitor v[TURNS], other[TURNS];

@@ -1,4 +1,4 @@
-/* What the data path asks of the system: calls for each batch, none for each event and none for itself. */
+/* Tests that the data path makes one write system call per batch and no extra wake-up calls. */
 #include <dirent.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -7,7 +7,8 @@
 #include "tests/unit/test.h"
 #include "tests/unit/worker/rig/rig.h"
 
-/* write() calls of all threads but this one: what the data threads send, and what they wake each other and themselves with. */
+/* Returns the number of write system calls made by all threads except the main thread. This includes socket writes and
+ * event loop wake-ups. */
 static uint64_t writes_of_others(void)
 {
     DIR *tasks = opendir("/proc/self/task");
@@ -29,7 +30,7 @@ static uint64_t writes_of_others(void)
 #define ROUNDS 100u
 #define PASS "stream Out = Reading.from(mq, topic: \"in\").to(mq, topic: \"out\")\n"
 
-TEST(an_input_and_its_output_cost_one_write_and_no_wake)
+TEST(each_round_trip_uses_one_write_and_no_wake_up)
 {
     struct broker broker;
     struct rig rig;
@@ -42,7 +43,8 @@ TEST(an_input_and_its_output_cost_one_write_and_no_wake)
     CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .broker = &broker, .source = PASS }), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(peer_publish(&peer, "in", "{\"n\":1}") && peer_receive(&peer, &message, TEST_PATIENCE_MS));
-    CHECK_INT(rig_counts(&rig, 1).events_out, 1);        /* told behind the write: the system has counted all up to here */
+    /* The counters are published after the write, so the kernel's count is now up to date. */
+    CHECK_INT(rig_counts(&rig, 1).events_out, 1);
     uint64_t before = writes_of_others();
     for (unsigned i = 0; i < ROUNDS; i++) CHECK(peer_publish(&peer, "in", "{\"n\":1}") && peer_receive(&peer, &message, TEST_PATIENCE_MS));
     CHECK_INT(rig_counts(&rig, ROUNDS + 1).events_out, ROUNDS + 1);

@@ -1,4 +1,4 @@
-/* Dead letters, and their samples in the log. */
+/* Tests the format of dead letters and of the payload samples in the log. */
 #include "worker/host/dead_letter.h"
 
 #include <stdlib.h>
@@ -6,7 +6,7 @@
 #include "common/base/mem.h"
 #include "tests/unit/test.h"
 
-TEST(a_dead_letter_has_exactly_the_fields_of_the_contract)
+TEST(dead_letter_has_the_documented_fields)
 {
     struct text_builder out = { 0 };
     dead_letter_append(&out, &(struct dead_letter){ .reason = "malformed_json", .topic = TEXT("in/1"), .pipeline = "grp/px", .worker = "w-7",
@@ -15,7 +15,7 @@ TEST(a_dead_letter_has_exactly_the_fields_of_the_contract)
                                        "\"at\":\"1970-01-01T00:00:00.000Z\",\"payload\":\"e3g=\",\"truncated\":false}");
     text_builder_free(&out);
 }
-TEST(a_dead_letter_holds_at_most_64_kib_of_the_payload)
+TEST(dead_letter_payload_is_truncated_at_64_kib)
 {
     struct text_builder out = { 0 };
     size_t length = DEAD_LETTER_PAYLOAD_BYTES_MAX + 1;

@@ -1,4 +1,5 @@
-/* Who owns a pipeline: epochs, broker restarts, takeovers, moves and what becomes of the broker session. */
+/* Tests pipeline ownership and broker sessions across epoch changes, broker restarts, takeovers, migrations and
+ * updates. */
 #include <stdio.h>
 
 #include "tests/unit/test.h"
@@ -19,7 +20,7 @@ static struct rig_start start_of(const struct broker *broker, uint64_t epoch)
     return (struct rig_start){ .epoch = epoch, .source = PASS, .broker = broker };
 }
 
-TEST_EACH_CLIENT(a_higher_epoch_replaces_and_a_lower_one_is_stale)
+TEST_EACH_CLIENT(higher_epoch_replaces_the_instance_and_lower_epoch_is_stale)
 {
     struct broker broker;
     struct rig rig;
@@ -32,7 +33,7 @@ TEST_EACH_CLIENT(a_higher_epoch_replaces_and_a_lower_one_is_stale)
     start.epoch = 3;
     CHECK_INT(rig_start(&rig, &start), ERR_STALE);
     start.epoch = 4;
-    CHECK_INT(rig_start(&rig, &start), 0);           /* the same: nothing happens */
+    CHECK_INT(rig_start(&rig, &start), 0); /* Starting the same epoch again has no effect. */
     start.epoch = 5;
     start.source = TAGGED;
     rig.state = RUN_STARTING;
@@ -41,19 +42,19 @@ TEST_EACH_CLIENT(a_higher_epoch_replaces_and_a_lower_one_is_stale)
     CHECK_INT(rig.epoch, 5);
     CHECK(peer_connect(&peer, &broker, "t") && peer_subscribe(&peer, "out2") && peer_publish(&peer, "in", "{}"));
     CHECK_INT(receive_all(&peer, 1), 1);
-    CHECK(!host_stop(rig.host, "p1", 4, false));     /* an old stop does not hit the new instance */
+    CHECK(!host_stop(rig.host, "p1", 4, false)); /* A stop for an older epoch does not affect the new instance. */
     CHECK(host_stop(rig.host, "p1", 5, false));
     CHECK(rig_until_state(&rig, RUN_STOPPED));
-    CHECK_INT(rig_start(&rig, &start), ERR_STALE);   /* that epoch was stopped */
+    CHECK_INT(rig_start(&rig, &start), ERR_STALE); /* A stopped epoch cannot be restarted. */
     CHECK(!host_stop(rig.host, "p9", 7, false));
     start.id = "p9";
     start.epoch = 7;
-    CHECK_INT(rig_start(&rig, &start), ERR_STALE);   /* stopped before it was known */
+    CHECK_INT(rig_start(&rig, &start), ERR_STALE); /* The stop for this epoch arrived before the start. */
     peer_close(&peer);
     rig_close(&rig);
     broker_end(&broker);
 }
-TEST_EACH_CLIENT(without_a_broker_a_pipeline_waits_with_the_cause_and_recovers)
+TEST_EACH_CLIENT(pipeline_reports_an_unreachable_broker_and_recovers)
 {
     struct broker broker;
     struct rig rig;
@@ -81,8 +82,8 @@ TEST_EACH_CLIENT(without_a_broker_a_pipeline_waits_with_the_cause_and_recovers)
     broker_end(&broker);
 }
 
-/* The last connection of a close, which would end the session, is refused. */
-TEST_EACH_CLIENT(a_pipeline_is_undeployed_while_its_broker_is_away)
+/* The pipeline must stop even though the connection that would delete its broker session is refused. */
+TEST_EACH_CLIENT(undeploy_completes_while_the_broker_is_down)
 {
     struct broker broker;
     struct rig rig;
@@ -103,12 +104,12 @@ TEST_EACH_CLIENT(a_pipeline_is_undeployed_while_its_broker_is_away)
     broker_end(&broker);
 }
 
-/* ---- the reconnect rule -------------------------------------------------------------------------------------------------- */
+/* ---- Reconnecting ---- */
 static bool has_asked(struct rig *rig, void *arg)
 {
     return rig->asked >= *(uint32_t *)arg;
 }
-TEST_EACH_CLIENT(with_a_coordinator_a_cut_pipeline_waits_for_its_word)
+TEST_EACH_CLIENT(reconnect_waits_for_coordinator_confirmation)
 {
     struct broker broker;
     struct rig rig;
@@ -122,8 +123,8 @@ TEST_EACH_CLIENT(with_a_coordinator_a_cut_pipeline_waits_for_its_word)
     CHECK(rig_until(&rig, has_asked, &one));
     broker_restart(&broker);
     rig_run_ms(&rig, 500);
-    CHECK_INT(rig.state, RUN_STARTING);             /* the broker is back, but nobody has said that the pipeline is ours */
-    host_confirm(rig.host, "p1", 2);                 /* of another epoch */
+    CHECK_INT(rig.state, RUN_STARTING); /* The broker is up again, but no coordinator has confirmed ownership. */
+    host_confirm(rig.host, "p1", 2); /* A confirmation for a different epoch is ignored. */
     rig_run_ms(&rig, 200);
     CHECK_INT(rig.state, RUN_STARTING);
     host_confirm(rig.host, "p1", 1);
@@ -131,7 +132,7 @@ TEST_EACH_CLIENT(with_a_coordinator_a_cut_pipeline_waits_for_its_word)
     rig_close(&rig);
     broker_end(&broker);
 }
-TEST_EACH_CLIENT(two_owners_do_not_fight_when_one_has_a_coordinator)
+TEST_EACH_CLIENT(old_owner_does_not_reclaim_the_session)
 {
     struct broker broker;
     struct rig old, new;
@@ -151,7 +152,8 @@ TEST_EACH_CLIENT(two_owners_do_not_fight_when_one_has_a_coordinator)
     rig_run_ms(&new, 1);
     CHECK_INT(new.state, RUN_RUNNING);
     CHECK_INT(new.asked, 0);
-    CHECK(host_stop(old.host, "p1", 1, true));       /* it no longer owns the session: it must not end it */
+    /* The old owner must not delete the session, which now belongs to the new owner. */
+    CHECK(host_stop(old.host, "p1", 1, true));
     CHECK(rig_until_state(&old, RUN_STOPPED));
     rig_run_ms(&new, 200);
     CHECK_INT(new.state, RUN_RUNNING);
@@ -164,7 +166,7 @@ static bool says_refused(struct rig *rig, void *arg)
     (void)arg;
     return strstr(rig->error, "connection refused") != NULL;
 }
-TEST_EACH_CLIENT(without_any_coordinator_a_pipeline_comes_back_whenever_its_broker_was_away)
+TEST_EACH_CLIENT(pipeline_reconnects_after_a_broker_outage_without_a_coordinator)
 {
     struct broker broker;
     struct rig rig;
@@ -187,9 +189,10 @@ TEST_EACH_CLIENT(without_any_coordinator_a_pipeline_comes_back_whenever_its_brok
 static bool yields(struct rig *rig, void *arg)
 {
     (void)arg;
-    return rig->state != RUN_RUNNING && strstr(rig->error, "another worker may have the pipeline") != NULL;
+    return rig->state != RUN_RUNNING && strstr(rig->error, "another worker may own the pipeline") != NULL;
 }
-/* `is_late`: its coordinator goes away when the session has been taken already, and was asked in vain. */
+/* Checks that a worker without a coordinator does not reclaim a session that another worker took over. If `is_late` is
+ * set, the coordinator is lost after the takeover, while a confirmation request is pending. */
 static void check_yielding(bool is_late)
 {
     struct broker broker;
@@ -211,26 +214,28 @@ static void check_yielding(bool is_late)
     rig_run_ms(&old, 300);
     rig_run_ms(&new, 1);
     CHECK_INT(new.state, RUN_RUNNING);
-    CHECK_INT(new.asked, 0);                         /* nobody has cut it */
+    CHECK_INT(new.asked, 0); /* The new owner was never disconnected. */
     asked = old.asked + 1;
     host_set_link(old.host, HOST_LINK_UP);
     CHECK(rig_until(&old, has_asked, &asked));
-    host_confirm(old.host, "p1", 1);                 /* nobody else had it: another client was there for a moment */
+    /* The old worker reconnects once a coordinator confirms its ownership, as it would after a takeover by an unrelated
+     * client. */
+    host_confirm(old.host, "p1", 1);
     CHECK(rig_until_state(&old, RUN_RUNNING));
     rig_close(&old);
     rig_close(&new);
     broker_end(&broker);
 }
-TEST_EACH_CLIENT(without_any_coordinator_a_session_that_was_taken_is_not_taken_back)
+TEST_EACH_CLIENT(session_is_not_reclaimed_without_a_coordinator)
 {
     check_yielding(false);
 }
-TEST_EACH_CLIENT(a_session_is_not_taken_back_because_the_coordinator_that_was_asked_goes_away)
+TEST_EACH_CLIENT(session_is_not_reclaimed_if_the_coordinator_fails_before_confirming)
 {
     check_yielding(true);
 }
 
-/* ---- sessions ------------------------------------------------------------------------------------------------------------ */
+/* ---- Broker sessions ---- */
 static unsigned outputs_of_what_came_while_stopped(bool forget_session, const char *version)
 {
     struct broker broker;
@@ -254,7 +259,7 @@ static unsigned outputs_of_what_came_while_stopped(bool forget_session, const ch
     broker_end(&broker);
     return is_good ? count : 999;
 }
-TEST_EACH_CLIENT(a_move_keeps_the_session_and_an_undeploy_ends_it)
+TEST_EACH_CLIENT(migration_keeps_the_session_and_undeploy_deletes_it)
 {
     CHECK_INT(outputs_of_what_came_while_stopped(false, "5"), 5);
     CHECK_INT(outputs_of_what_came_while_stopped(false, "3.1.1"), 5);
@@ -267,7 +272,8 @@ static bool is_running_anew(struct rig *rig, struct rig_start *start)
     rig->state = RUN_STARTING;
     return rig_start(rig, start) == 0 && rig_until_state(rig, RUN_RUNNING);
 }
-/* By what the broker says to `log` (log_dest topic): of so many connections at least one is left. */
+/* Waits until the broker has accepted at least `connections` connections and exactly one of them remains. `log` must be
+ * subscribed to the broker's log (log_dest topic). */
 static bool wait_for_last_of(struct peer *log, int connections)
 {
     struct peer_message message;
@@ -282,8 +288,9 @@ static bool wait_for_last_of(struct peer *log, int connections)
     }
     return false;
 }
-/* Nobody would read what it queues: the last version finds nothing in it, else there would be a third output. */
-TEST_EACH_CLIENT(an_update_ends_the_session_of_a_connector_that_it_leaves_out)
+/* An unused session would keep queuing messages. The test adds the connector back at the end, and a leftover session
+ * would then cause a third output. */
+TEST_EACH_CLIENT(update_deletes_the_session_of_a_removed_connector)
 {
     struct broker broker;
     struct rig rig;
@@ -296,7 +303,8 @@ TEST_EACH_CLIENT(an_update_ends_the_session_of_a_connector_that_it_leaves_out)
     both.source = PASS "\nstream Too = Ev.from(sink, topic: \"in\").to(sink, topic: \"out\")";
     CHECK(is_running_anew(&rig, &both));
     one.epoch = both.epoch;
-    CHECK(is_running_anew(&rig, &one) && wait_for_last_of(&log, 4));        /* two, again one, and one to end the session */
+    /* Expect two connections from the first version, one from the second, and one that deletes the session. */
+    CHECK(is_running_anew(&rig, &one) && wait_for_last_of(&log, 4));
     peer_close(&log);
     CHECK(host_stop(rig.host, "p1", one.epoch, false) && rig_until_state(&rig, RUN_STOPPED));
     CHECK(peer_connect(&peer, &broker, "t") && peer_subscribe(&peer, "out") && peer_publish(&peer, "in", "{}"));
@@ -310,8 +318,8 @@ TEST_EACH_CLIENT(an_update_ends_the_session_of_a_connector_that_it_leaves_out)
     rig_close(&rig);
     broker_end(&broker);
 }
-/* What came while one version was gone and the next not yet there is in the session of the connector, whatever stands beside it. */
-TEST_EACH_CLIENT(an_update_with_another_connector_in_front_goes_on_with_the_session)
+/* Messages queued between two versions must be delivered even if the new version uses another connector first. */
+TEST_EACH_CLIENT(update_that_adds_a_connector_keeps_the_existing_session)
 {
     static const char alone[] = "stream Out = Ev.from(sink, topic: \"in\").to(sink, topic: \"out\")";
     struct broker broker;
@@ -324,7 +332,7 @@ TEST_EACH_CLIENT(an_update_with_another_connector_in_front_goes_on_with_the_sess
     start.source = alone;
     CHECK(is_running_anew(&rig, &start) && host_stop(rig.host, "p1", start.epoch, false) && rig_until_state(&rig, RUN_STOPPED));
     CHECK(peer_connect(&peer, &broker, "t") && peer_subscribe(&peer, "out") && peer_publish(&peer, "in", "{}"));
-    start.keepalive = "33";                          /* of mq: it has a connection of its own */
+    start.keepalive = "33"; /* A different keepalive gives mq its own connection. */
     start.former = alone;
     start.source = "stream New = Ev.from(mq, topic: \"new\").to(mq, topic: \"out\")\n"
                    "stream Out = Ev.from(sink, topic: \"in\").to(sink, topic: \"out\")";
@@ -334,8 +342,9 @@ TEST_EACH_CLIENT(an_update_with_another_connector_in_front_goes_on_with_the_sess
     rig_close(&rig);
     broker_end(&broker);
 }
-/* It gives up its subscriptions on its data thread while the successor is made, which has to know them. */
-TEST(a_draining_instance_gets_a_successor)
+/* Tests for a race. The draining instance removes its subscriptions on the data thread while its successor, which needs
+ * that list, is being built. */
+TEST(draining_instance_can_be_replaced)
 {
     struct broker broker;
     struct rig rig;
@@ -350,25 +359,26 @@ TEST(a_draining_instance_gets_a_successor)
     rig_close(&rig);
     broker_end(&broker);
 }
-/* It has left everything, and its host has not heard so when the successor is ordered. */
-TEST(a_successor_of_a_drained_instance_is_not_taken_for_it)
+/* The old instance has finished draining, but the host has not processed that report when the next epoch starts. */
+TEST(late_drain_report_does_not_affect_the_successor)
 {
     struct broker broker;
     struct rig rig;
-    rig_client = "native";                           /* the faster one */
+    rig_client = "native"; /* The native client drains faster. */
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
     struct rig_start start = start_of(&broker, 0);
     CHECK(is_running_anew(&rig, &start));
     host_drain(rig.host, "p1", start.epoch);
-    uv_sleep(1000);                                  /* nothing tells of it before the loop runs */
+    uv_sleep(1000); /* Let the drain finish without running the loop, so that its report stays queued. */
     CHECK(is_running_anew(&rig, &start));
     CHECK_INT(rig.epoch, start.epoch);
     rig_close(&rig);
     broker_end(&broker);
 }
-/* Orders are repeated. Whoever hears "stopped" too early connects elsewhere while this one still acknowledges. */
-TEST_EACH_CLIENT(a_stop_said_again_while_it_closes_does_not_end_the_close)
+/* Stop commands can be duplicated. A premature "stopped" report would let the next owner connect while this instance is
+ * still sending acknowledgements. */
+TEST_EACH_CLIENT(repeated_stop_does_not_interrupt_closing)
 {
     struct broker broker;
     struct rig rig;
@@ -378,14 +388,14 @@ TEST_EACH_CLIENT(a_stop_said_again_while_it_closes_does_not_end_the_close)
     CHECK_INT(rig_start(&rig, &start), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(host_stop(rig.host, "p1", 1, false));
-    CHECK(host_stop(rig.host, "p1", 1, false));              /* a report will come */
+    CHECK(host_stop(rig.host, "p1", 1, false)); /* A true result means that a report will follow. */
     CHECK_INT(rig.state, RUN_RUNNING);
     CHECK(rig_until_state(&rig, RUN_STOPPED));
     CHECK(!host_stop(rig.host, "p1", 1, false));
     rig_close(&rig);
     broker_end(&broker);
 }
-TEST_EACH_CLIENT(on_hold_a_pipeline_is_made_but_does_not_connect)
+TEST_EACH_CLIENT(paused_pipeline_is_prepared_but_does_not_connect)
 {
     struct broker broker;
     struct rig old, new;
@@ -401,7 +411,7 @@ TEST_EACH_CLIENT(on_hold_a_pipeline_is_made_but_does_not_connect)
     start.is_held = true;
     CHECK_INT(rig_start(&new, &start), 0);
     CHECK(rig_until_state(&new, RUN_PREPARED));
-    CHECK_INT(rig_start(&new, &start), 0);                     /* said again: still on hold */
+    CHECK_INT(rig_start(&new, &start), 0); /* Repeating the assignment leaves the pipeline paused. */
     rig_run_ms(&new, 100);
     CHECK_INT(new.state, RUN_PREPARED);
     CHECK_INT(old.state, RUN_RUNNING);
@@ -418,7 +428,7 @@ TEST_EACH_CLIENT(on_hold_a_pipeline_is_made_but_does_not_connect)
     rig_close(&new);
     broker_end(&broker);
 }
-TEST(what_is_on_hold_can_be_stopped_released_early_and_replaced)
+TEST(paused_pipeline_can_be_stopped_resumed_early_or_replaced)
 {
     struct broker broker;
     struct rig rig;
@@ -427,10 +437,10 @@ TEST(what_is_on_hold_can_be_stopped_released_early_and_replaced)
     struct rig_start start = start_of(&broker, 1);
     start.is_held = true;
     CHECK_INT(rig_start(&rig, &start), 0);
-    host_confirm(rig.host, "p1", 1);                           /* before it is made */
+    host_confirm(rig.host, "p1", 1); /* Resume the pipeline before its instance is built. */
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     start.epoch = 2;
-    CHECK_INT(rig_start(&rig, &start), 0);                     /* the lower epoch ends although the higher one may not connect */
+    CHECK_INT(rig_start(&rig, &start), 0); /* The lower epoch stops even though the higher epoch is paused. */
     CHECK(rig_until_state(&rig, RUN_PREPARED));
     CHECK(host_stop(rig.host, "p1", 2, true));
     CHECK(rig_until_state(&rig, RUN_STOPPED));
@@ -445,10 +455,10 @@ TEST(what_is_on_hold_can_be_stopped_released_early_and_replaced)
     rig_close(&rig);
     broker_end(&broker);
 }
-/* Stop here, start there, while messages keep coming: the output is complete, and with our own client nothing is in it twice. paho
- * has no way to wait until its acknowledgements have left before it disconnects: the broker may send those inputs again. */
-#define PAHO_UNACKNOWLEDGED_MAX 1000     /* max_inflight_messages of the broker */
-TEST_EACH_CLIENT(a_planned_move_under_load_loses_nothing)
+/* A migration must lose no outputs. With the native client, it must also produce no duplicates. Paho cannot flush its
+ * acknowledgements before disconnecting, so the broker may redeliver some inputs. */
+#define PAHO_UNACKNOWLEDGED_MAX 1000 /* The test broker's max_inflight_messages setting. */
+TEST_EACH_CLIENT(migration_under_load_loses_no_events)
 {
     enum { COUNT = 3000 };
     static uint8_t seen[COUNT];
@@ -498,7 +508,7 @@ TEST_EACH_CLIENT(a_planned_move_under_load_loses_nothing)
     broker_end(&broker);
 }
 
-/* ---- an update whose broker is away ---- */
+/* ---- Updates that add an unreachable broker ---- */
 #define ONE_BROKER "stream Hot = Reading.from(mq, topic: \"in/#\", qos: 1).where(n > 49).to(mq, topic: \"out\")"
 #define TWO_BROKERS "stream Hot = Reading.from(mq, topic: \"in/#\", qos: 1).where(n > 49).to(sink, topic: \"out\")"
 
@@ -506,7 +516,7 @@ static bool passes_on(struct peer *in, struct peer *out, const char *payload)
 {
     struct peer_message message = { 0 };
     bool is_there = peer_publish(in, "in/a", payload);
-    while (is_there && !text_equal(message.payload, text_of(payload)))       /* an earlier one may come again */
+    while (is_there && !text_equal(message.payload, text_of(payload))) /* Skip duplicates of earlier outputs. */
         is_there = peer_receive(out, &message, TEST_PATIENCE_MS);
     return is_there;
 }
@@ -516,7 +526,7 @@ static bool has_reconnected(struct rig *rig, void *arg)
     return rig_metric(rig, "perun_pipeline_mqtt_connected{group=\"grp\",pipeline=\"px\",connector=\"mq\"} ") > 0 &&
            rig_metric(rig, "perun_pipeline_mqtt_reconnects_total{group=\"grp\",pipeline=\"px\",connector=\"mq\"} ") > 0;
 }
-TEST_EACH_CLIENT(what_runs_goes_on_until_the_broker_of_its_update_is_there)
+TEST_EACH_CLIENT(old_version_runs_until_the_new_broker_is_reachable)
 {
     struct broker broker, sink;
     struct rig rig;
@@ -532,7 +542,7 @@ TEST_EACH_CLIENT(what_runs_goes_on_until_the_broker_of_its_update_is_there)
     CHECK(rig_until_state(&rig, RUN_STARTING) && rig.epoch == 2);
     CHECK(strstr(rig.error, "connection refused") != NULL && rig.is_former_running);
     CHECK(passes_on(&in, &out, "{\"n\":50}"));
-    broker_stop(&broker);                                    /* it comes back by itself, too */
+    broker_stop(&broker); /* The old version must also reconnect after its own broker restarts. */
     broker_restart(&broker);
     peer_close(&in);
     peer_close(&out);
@@ -540,7 +550,8 @@ TEST_EACH_CLIENT(what_runs_goes_on_until_the_broker_of_its_update_is_there)
     CHECK(rig_until(&rig, has_reconnected, NULL));
     CHECK(passes_on(&in, &out, "{\"n\":54}"));
     CHECK(rig_inject(&rig, "p1", "Reading", "{\"n\":55}"));
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 3, .source = ONE_BROKER, .broker = &broker }), 0);      /* it is taken back */
+    /* Roll back the update. */
+    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 3, .source = ONE_BROKER, .broker = &broker }), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING) && rig.epoch == 3);
     CHECK(passes_on(&in, &out, "{\"n\":51}"));
     CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 4, .source = TWO_BROKERS, .broker = &broker, .sink = &sink }), 0);
@@ -557,7 +568,7 @@ TEST_EACH_CLIENT(what_runs_goes_on_until_the_broker_of_its_update_is_there)
     broker_end(&broker);
     broker_end(&sink);
 }
-TEST_EACH_CLIENT(an_update_that_waits_for_its_broker_replaces_what_cannot_go_on_either)
+TEST_EACH_CLIENT(pending_update_completes_after_both_brokers_restart)
 {
     struct broker broker, sink;
     struct rig rig;
@@ -576,7 +587,7 @@ TEST_EACH_CLIENT(an_update_that_waits_for_its_broker_replaces_what_cannot_go_on_
     CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 3, .source = ONE_BROKER, .broker = &sink }), 0);
     broker_stop(&sink);
     rig_run_ms(&rig, 100);
-    rig_close(&rig);                                         /* with an update that waits, or has begun */
+    rig_close(&rig); /* Close the host while the update is pending or in progress. */
     broker_end(&broker);
     broker_end(&sink);
 }

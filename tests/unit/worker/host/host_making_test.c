@@ -1,4 +1,4 @@
-/* First starts have their turn; what ran before waits for none. */
+/* Tests that first starts of pipelines are rate-limited and that failovers bypass the limit. */
 #include <stdio.h>
 #include <unistd.h>
 
@@ -38,7 +38,7 @@ static bool all_run(struct rig *rig, void *expected)
     return count == *(unsigned *)expected;
 }
 
-TEST(warming_up_is_no_pipeline_and_closing_waits_for_it)
+TEST(warm_up_sends_no_reports_and_close_waits_for_it)
 {
     struct rig rig;
     rig_open(&rig, HOST_LINK_DOWN);
@@ -46,7 +46,7 @@ TEST(warming_up_is_no_pipeline_and_closing_waits_for_it)
     rig_close(&rig);
     CHECK_INT(rig.reports, 0);
 }
-TEST(many_first_starts_take_turns_and_a_failover_waits_for_none)
+TEST(failover_bypasses_the_queue_of_first_starts)
 {
     struct rig rig;
     unsigned expected = COUNT + 1;
@@ -58,7 +58,7 @@ TEST(many_first_starts_take_turns_and_a_failover_waits_for_none)
     CHECK(rig_until(&rig, all_run, &expected));
     rig_close(&rig);
 }
-TEST(what_waits_for_its_turn_can_be_stopped_and_raised)
+TEST(queued_start_can_be_stopped_or_replaced)
 {
     struct rig rig;
     unsigned expected = COUNT - 1;
@@ -72,7 +72,7 @@ TEST(what_waits_for_its_turn_can_be_stopped_and_raised)
     CHECK(!host_get(rig.host, "p399", &view));
     rig_close(&rig);
 }
-TEST(a_host_closes_while_many_wait_for_their_turn)
+TEST(host_closes_with_many_starts_queued)
 {
     struct rig rig;
     rig_open(&rig, HOST_LINK_UP);
@@ -85,13 +85,14 @@ static bool has_stopped(struct rig *rig, void *arg)
     (void)arg;
     return rig->state == RUN_STOPPED;
 }
-/* A worker lives for months, and what it runs comes and goes. Races need no such number, and looking for them makes it half a minute. */
+/* Number of pipelines that the leak test creates and deletes. ThreadSanitizer needs fewer to find races, and would take
+ * 30 s with the full count. */
 #ifdef __SANITIZE_THREAD__
 #define DELETED 2000u
 #else
 #define DELETED 10000u
 #endif
-TEST(what_was_deleted_leaves_nothing_behind)
+TEST(deleted_pipelines_do_not_leak_memory)
 {
     static char source[8192];
     struct rig rig;

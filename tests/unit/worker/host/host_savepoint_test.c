@@ -1,4 +1,4 @@
-/* What a pipeline remembers, from one instance to the next: who gets it, and who does not. */
+/* Tests the transfer of pipeline state from one instance to the next. */
 #include "tests/unit/test.h"
 #include "tests/unit/worker/rig/rig.h"
 
@@ -12,14 +12,14 @@ static void start(struct rig *rig, uint64_t epoch, const char *source)
 }
 static const char *inject(struct rig *rig, const char *fields)
 {
-    return rig_inject(rig, "p1", "Ev", fields) ? text_builder_cstr(&rig->outputs) : "it does not run";
+    return rig_inject(rig, "p1", "Ev", fields) ? text_builder_cstr(&rig->outputs) : "injection failed";
 }
 static int give(struct rig *rig, uint64_t epoch, uint64_t for_epoch, struct host_state_piece *piece)
 {
     return host_give_state(rig->host, "p1", &(struct host_state_request){ .epoch = epoch, .for_epoch = for_epoch }, piece);
 }
 
-TEST(the_next_epoch_goes_on_unless_its_program_is_another_one)
+TEST(next_epoch_keeps_the_state_unless_the_program_changes)
 {
     struct rig rig;
     rig_open(&rig, HOST_LINK_STANDALONE);
@@ -37,7 +37,7 @@ TEST(the_next_epoch_goes_on_unless_its_program_is_another_one)
     rig_close(&rig);
 }
 
-TEST(a_state_is_given_when_it_is_whole_and_to_one_heir)
+TEST(savepoint_is_available_after_stop_and_to_one_successor_only)
 {
     struct rig rig;
     struct host_state_piece piece;
@@ -45,19 +45,20 @@ TEST(a_state_is_given_when_it_is_whole_and_to_one_heir)
     CHECK_INT(give(&rig, 4, 5, &piece), ERR_NOT_FOUND);
     start(&rig, 4, THREES);
     (void)inject(&rig, "{\"n\":1}");
-    CHECK_INT(give(&rig, 4, 5, &piece), ERR_BUSY);              /* it runs */
+    CHECK_INT(give(&rig, 4, 5, &piece), ERR_BUSY); /* The instance is still running. */
     CHECK(host_stop(rig.host, "p1", 4, false));
-    CHECK_INT(give(&rig, 4, 5, &piece), ERR_BUSY);              /* it is closing */
+    CHECK_INT(give(&rig, 4, 5, &piece), ERR_BUSY); /* The instance is still closing. */
     CHECK(rig_until_state(&rig, RUN_STOPPED));
-    CHECK_INT(give(&rig, 5, 6, &piece), ERR_NOT_FOUND);         /* a later epoch ran elsewhere: this state is of the past */
+    /* The savepoint of epoch 4 cannot substitute for the state of epoch 5. */
+    CHECK_INT(give(&rig, 5, 6, &piece), ERR_NOT_FOUND);
     CHECK_INT(give(&rig, 4, 5, &piece), 0);
     CHECK(piece.total > 0 && piece.bytes.length == piece.total);
-    CHECK_INT(give(&rig, 4, 5, &piece), 0);                     /* the answer was lost */
-    CHECK_INT(give(&rig, 4, 6, &piece), ERR_CONFLICT);          /* epoch 5 has gone on from it */
+    CHECK_INT(give(&rig, 4, 5, &piece), 0); /* The same successor may retry, for example after a lost response. */
+    CHECK_INT(give(&rig, 4, 6, &piece), ERR_CONFLICT); /* The state was already transferred to epoch 5. */
     rig_close(&rig);
 }
 
-TEST(who_goes_on_without_what_was_remembered_elsewhere_does_not_take_an_older_state)
+TEST(outdated_savepoint_is_not_used_when_newer_state_is_lost)
 {
     struct rig rig;
     rig_open(&rig, HOST_LINK_STANDALONE);
@@ -69,7 +70,7 @@ TEST(who_goes_on_without_what_was_remembered_elsewhere_does_not_take_an_older_st
                               .origin = { .epoch = 2, .has_state = true } };
     CHECK_INT(host_start(rig.host, &spec), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
-    CHECK_STR(rig.state_lost, "the worker that had it is gone");
+    CHECK_STR(rig.state_lost, "the worker that had the state is unavailable");
     CHECK_STR(inject(&rig, "{\"n\":2}"), "");
     CHECK_STR(inject(&rig, "{\"n\":4}"), "");
     CHECK_STR(inject(&rig, "{\"n\":8}"), "Threes {\"sum\":14}\n");

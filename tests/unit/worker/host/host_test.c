@@ -1,4 +1,4 @@
-/* The host against a real broker: every input is counted once, and troubles show with their cause. */
+/* Tests the host against a real broker: event counters, dead letters, injection, output taps and error reports. */
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -18,7 +18,7 @@ static bool publish_numbers(struct peer *peer, unsigned from, unsigned to)
     }
     return true;
 }
-/* Receives until nothing comes for a while; how many, and whether each was as published. */
+/* Waits for `expected` messages and briefly for any extra ones. Returns the number received. */
 static unsigned receive_all(struct peer *peer, unsigned expected)
 {
     struct peer_message message;
@@ -27,7 +27,7 @@ static unsigned receive_all(struct peer *peer, unsigned expected)
     return count;
 }
 
-TEST_EACH_CLIENT(every_matching_input_gives_exactly_one_output)
+TEST_EACH_CLIENT(each_matching_input_produces_one_output)
 {
     enum { COUNT = 2000 };
     struct broker broker;
@@ -57,7 +57,7 @@ TEST_EACH_CLIENT(every_matching_input_gives_exactly_one_output)
     rig_close(&rig);
     broker_end(&broker);
 }
-TEST_EACH_CLIENT(an_output_is_the_input_byte_for_byte)
+TEST_EACH_CLIENT(forwarded_payload_is_unchanged)
 {
     struct broker broker;
     struct rig rig;
@@ -76,7 +76,7 @@ TEST_EACH_CLIENT(an_output_is_the_input_byte_for_byte)
     rig_close(&rig);
     broker_end(&broker);
 }
-TEST_EACH_CLIENT(undecodable_inputs_become_dead_letters_and_stop_nothing)
+TEST_EACH_CLIENT(undecodable_inputs_become_dead_letters)
 {
     struct broker broker;
     struct rig rig;
@@ -109,7 +109,7 @@ TEST_EACH_CLIENT(undecodable_inputs_become_dead_letters_and_stop_nothing)
     rig_close(&rig);
     broker_end(&broker);
 }
-TEST_EACH_CLIENT(events_are_injected_and_their_outputs_also_go_to_the_sink)
+TEST_EACH_CLIENT(outputs_of_injected_events_reach_the_sink)
 {
     struct broker broker;
     struct rig rig;
@@ -138,7 +138,7 @@ TEST_EACH_CLIENT(events_are_injected_and_their_outputs_also_go_to_the_sink)
     broker_end(&broker);
 }
 
-/* ---- watching ------------------------------------------------------------------------------------------------------------ */
+/* ---- Output taps ---- */
 struct watcher {
     unsigned outputs, skipped;
     bool is_ended;
@@ -164,7 +164,7 @@ static bool has_output(struct rig *rig, void *arg)
     (void)rig;
     return ((struct watcher *)arg)->outputs == 1;
 }
-TEST(a_tap_sees_outputs_and_the_end)
+TEST(tap_receives_outputs_and_ends_with_the_pipeline)
 {
     struct broker broker;
     struct rig rig;
@@ -187,8 +187,8 @@ TEST(a_tap_sees_outputs_and_the_end)
     broker_end(&broker);
 }
 
-/* ---- troubles ------------------------------------------------------------------------------------------------------------ */
-TEST(a_broken_program_fails_with_its_first_diagnostic)
+/* ---- Failures ---- */
+TEST(invalid_program_fails_with_its_first_diagnostic)
 {
     struct rig rig;
     rig_open(&rig, HOST_LINK_STANDALONE);
@@ -200,7 +200,7 @@ TEST(a_broken_program_fails_with_its_first_diagnostic)
     CHECK(rig_until_state(&rig, RUN_STOPPED));
     rig_close(&rig);
 }
-TEST_EACH_CLIENT(a_wrong_password_fails_and_says_so)
+TEST_EACH_CLIENT(wrong_password_is_reported_as_a_failure)
 {
     struct broker guarded;
     struct rig rig;
@@ -220,7 +220,7 @@ TEST_EACH_CLIENT(a_wrong_password_fails_and_says_so)
     }
     broker_end(&guarded);
 }
-TEST_EACH_CLIENT(a_refused_subscription_fails_and_says_so)
+TEST_EACH_CLIENT(refused_subscription_is_reported_as_a_failure)
 {
     static const char *const versions[] = { "5", "3.1.1" };
     struct broker broker;
@@ -235,7 +235,7 @@ TEST_EACH_CLIENT(a_refused_subscription_fails_and_says_so)
     }
     broker_end(&broker);
 }
-TEST(a_missing_secret_fails_and_names_it)
+TEST(missing_secret_is_named_in_the_error)
 {
     struct broker broker;
     struct rig rig;
@@ -253,7 +253,8 @@ static bool has_lost_its_session(struct rig *rig)
     struct host_view view;
     return host_get(rig->host, "p1", &view) && view.sessions_lost == 1;
 }
-/* The broker forgets the session, and before the control loop hears of that, it has the next order. */
+/* Restarts the broker without its sessions. Returns when the data thread has detected the session loss but the control
+ * loop has not yet reported it. */
 static void lose_session(struct rig *rig, struct broker *broker)
 {
     broker_start(broker);
@@ -270,7 +271,7 @@ static void lose_session(struct rig *rig, struct broker *broker)
     CHECK(has_lost_its_session(rig));
     CHECK_INT(rig->sessions_lost, 0);
 }
-TEST_EACH_CLIENT(a_lost_session_is_told_by_who_stops_before_it_was)
+TEST_EACH_CLIENT(session_loss_is_included_in_the_stop_report)
 {
     struct broker broker;
     struct rig rig;
@@ -280,7 +281,7 @@ TEST_EACH_CLIENT(a_lost_session_is_told_by_who_stops_before_it_was)
     rig_close(&rig);
     broker_end(&broker);
 }
-TEST_EACH_CLIENT(a_lost_session_is_told_by_the_next_epoch_if_the_last_one_had_no_time_to)
+TEST_EACH_CLIENT(unreported_session_loss_is_carried_to_the_next_epoch)
 {
     struct broker broker;
     struct rig rig;

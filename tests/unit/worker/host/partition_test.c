@@ -1,11 +1,12 @@
-/* Replicas with a partition key: what waits at the broker while their number changes is shared out as when it was published. */
+/* Tests rescaling with a partition key. Messages queued at the broker must be partitioned by the replica count that
+ * applied when they were published. */
 #include <stdio.h>
 
 #include "common/base/partition.h"
 #include "tests/unit/test.h"
 #include "tests/unit/worker/rig/rig.h"
 
-#define COUNT 100u                       /* events of each step */
+#define COUNT 100u /* Number of events per step. */
 
 struct scene {
     struct broker broker;
@@ -30,7 +31,7 @@ static void scene_close(struct scene *scene)
     rig_close(&scene->rig);
     broker_end(&scene->broker);
 }
-/* Replica 0 of so many; without a key as the only one. */
+/* Starts replica 0 of `replicas`. `key` is the partition key, or NULL for an unpartitioned pipeline. */
 static void run(struct scene *scene, uint32_t replicas, const char *key)
 {
     struct rig_start start = { .epoch = ++scene->epoch, .source = "stream Out = Reading.from(mq, topic: \"in\").to(mq, topic: \"out\")\n",
@@ -47,10 +48,11 @@ static void send_step(struct scene *scene)
     for (unsigned i = 0; i < COUNT; i++) {
         char payload[32];
         (void)snprintf(payload, sizeof payload, "{\"n\":%u}", scene->sent++);
-        CHECK(peer_publish(&scene->in, "in", payload));         /* the broker has it before anything else happens */
+        /* Wait for PUBACK, so that the broker has the message before the test continues. */
+        CHECK(peer_publish(&scene->in, "in", payload));
     }
 }
-/* The next outputs are those of replica 0 among so many, for the numbers of one step. */
+/* Expects the events of the step that starts at `first` and that belong to replica 0 of `replicas`. */
 static void expect(struct scene *scene, unsigned first, uint32_t replicas)
 {
     for (unsigned n = first; n < first + COUNT; n++) {
@@ -68,13 +70,13 @@ static void expect_no_more(struct scene *scene)
     CHECK(!peer_receive(&scene->out, &message, 100));
 }
 
-TEST_EACH_CLIENT(a_backlog_is_shared_out_as_when_it_was_published)
+TEST_EACH_CLIENT(backlog_uses_the_replica_count_at_publish_time)
 {
     struct scene scene;
     scene_open(&scene, NULL);
     run(&scene, 1, NULL);
     stop(&scene);
-    send_step(&scene);                                  /* without a key: all of it is this session's */
+    send_step(&scene); /* These events are published without partitioning, so replica 0 must process all of them. */
     run(&scene, 2, "n");
     expect(&scene, 0, 1);
     stop(&scene);
@@ -92,7 +94,7 @@ TEST_EACH_CLIENT(a_backlog_is_shared_out_as_when_it_was_published)
     expect_no_more(&scene);
     scene_close(&scene);
 }
-TEST_EACH_CLIENT(without_identifiers_a_backlog_is_shared_out_as_now)
+TEST_EACH_CLIENT(backlog_uses_the_current_replica_count_without_subscription_ids)
 {
     struct scene scene;
     scene_open(&scene, "3.1.1");
@@ -105,7 +107,7 @@ TEST_EACH_CLIENT(without_identifiers_a_backlog_is_shared_out_as_now)
     scene_close(&scene);
 }
 
-TEST(a_replica_that_is_left_alone_at_the_marker_goes_on_by_the_number_of_before)
+TEST(replica_resumes_with_the_old_count_after_a_rescale_barrier_timeout)
 {
     struct scene scene;
     rig_client = "native";

@@ -1,4 +1,4 @@
-/* What comes again is known by its packet id and its content. */
+/* Tests the dedup window, which recognizes redelivered inputs by packet id and content. */
 #include "tests/unit/test.h"
 #include "worker/host/recent.h"
 
@@ -8,19 +8,20 @@ static bool take(struct recent *recent, uint16_t id, const char *payload, bool i
 {
     return recent_take(recent, id, TEXT("in"), bytes_of(payload, strlen(payload)), is_duplicate);
 }
-TEST(an_input_that_comes_again_is_known)
+TEST(redelivered_input_is_detected)
 {
     struct recent recent = { 0 };
-    CHECK(!take(&recent, 1, "a", true));                     /* it never came */
-    CHECK(!take(&recent, 1, "a", false));                    /* the broker says that it is another one */
+    CHECK(!take(&recent, 1, "a", true)); /* The DUP flag is set, but the original was never received. */
+    CHECK(!take(&recent, 1, "a", false)); /* Without the DUP flag, this is a new message. */
     CHECK(take(&recent, 1, "a", true) && take(&recent, 1, "a", true));
     CHECK(!take(&recent, 2, "a", true));
-    CHECK(!take(&recent, 1, "b", true));                     /* of this one only the repetition came */
-    CHECK(!take(&recent, 1, "a", true));                     /* the newest with an id counts */
+    /* Different content means a different message, whose first delivery was lost. */
+    CHECK(!take(&recent, 1, "b", true));
+    CHECK(!take(&recent, 1, "a", true)); /* Only the newest input with a given packet id is compared. */
     recent_free(&recent);
 }
-/* As many as there are packet ids can be under way, and come again in their order or not at all. */
-TEST(all_that_can_be_under_way_is_known_also_after_a_move)
+/* Every packet id can be in flight at once. The broker redelivers inputs in their original order. */
+TEST(full_window_survives_serialization)
 {
     struct recent recent = { 0 }, next = { 0 };
     struct bytes_buffer bytes = { 0 };
@@ -36,8 +37,9 @@ TEST(all_that_can_be_under_way_is_known_also_after_a_move)
     recent_free(&recent);
     recent_free(&next);
 }
-/* Many brokers use small packet ids again and again, and events may be equal: one that never came must not be taken for one that is done. */
-TEST(what_the_broker_knows_to_be_acknowledged_is_forgotten)
+/* Many brokers reuse small packet ids, and events can be identical. Confirmed inputs must be removed so that a new
+ * event is not mistaken for a duplicate. */
+TEST(inputs_with_confirmed_acks_are_removed)
 {
     struct recent recent = { 0 };
     for (unsigned id = 1; id <= 6000; id++) CHECK(!take(&recent, (uint16_t)id, "x", false));
@@ -50,27 +52,31 @@ TEST(what_the_broker_knows_to_be_acknowledged_is_forgotten)
     CHECK(!take(&recent, 6000, "x", true));
     recent_free(&recent);
 }
-/* RabbitMQ numbers anew what it sends again. Equal events count twice rather than never. */
-TEST(on_the_next_connection_an_input_is_known_by_its_content)
+/* RabbitMQ assigns new packet ids to redelivered messages. If a match by content is ambiguous, the event is processed
+ * again rather than dropped. */
+TEST(inputs_are_matched_by_content_after_a_reconnect)
 {
     struct recent recent = { 0 };
     const char *const first[] = { "a", "b", "x", "x", "c" };
     recent_on_connected(&recent);
     for (uint16_t id = 1; id <= ARRAY_COUNT(first); id++) CHECK(!take(&recent, id, first[id - 1], false));
-    CHECK(!recent_came_before(&recent, TEXT("in"), BYTES("b")));           /* on this one */
+    /* Inputs of the current connection are not matched by content. */
+    CHECK(!recent_came_before(&recent, TEXT("in"), BYTES("b")));
     for (int connection = 0; connection < 2; connection++) {
         recent_on_connected(&recent);
         CHECK(!recent_came_before(&recent, TEXT("in"), BYTES("x")) && !recent_came_before(&recent, TEXT("other"), BYTES("b")));
         CHECK(recent_came_before(&recent, TEXT("in"), BYTES("b")) && recent_came_before(&recent, TEXT("in"), BYTES("x")));
         CHECK(recent_came_before(&recent, TEXT("in"), BYTES("x")) && !recent_came_before(&recent, TEXT("in"), BYTES("x")));
         CHECK(recent_came_before(&recent, TEXT("in"), BYTES("c")) && !recent_came_before(&recent, TEXT("in"), BYTES("c")));
-        CHECK(!recent_came_before(&recent, TEXT("in"), BYTES("a")));       /* they come in their order */
+        /* Redeliveries keep their order, so "a" cannot follow "c". */
+        CHECK(!recent_came_before(&recent, TEXT("in"), BYTES("a")));
     }
     recent_free(&recent);
 }
 
-/* Else an input that comes again after an upgrade would count twice. */
-TEST(inputs_are_known_by_what_the_first_release_wrote_into_its_journal)
+/* The hashes are stored in journals. If they changed, an input redelivered after an upgrade would be processed
+ * twice. */
+TEST(serialized_hashes_are_stable_across_versions)
 {
     static const char *const payloads[] = { "", "1", "{\"a\":1}", "{\"seq\":12}", "{\"event_type\":\"Reading\",\"celsius\":71.5}" };
     static const uint64_t marks[] = { UINT64_C(0x954f2af8531c0001), UINT64_C(0x09fe7d8238aa0002), UINT64_C(0x1dbf8dc163d60003),

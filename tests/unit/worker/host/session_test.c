@@ -1,5 +1,5 @@
-/* Which broker session a program has: its next version goes on with it, whatever its connectors are called, and no event is lost between the
- * two, nor handled twice because two filters match it. */
+/* Tests how programs map to broker sessions. An update must not lose events, even if connectors are renamed.
+ * Overlapping topic filters must not duplicate events. */
 #include <stdio.h>
 
 #include "tests/unit/test.h"
@@ -35,7 +35,7 @@ static bool run(struct scene *scene, const char *source)
     scene->rig.state = RUN_STARTING;
     return rig_start(&scene->rig, &scene->start) == 0 && rig_until_state(&scene->rig, RUN_RUNNING);
 }
-/* How many messages with this topic come until there is silence; at least so many are waited for. */
+/* Waits for `expected` messages on `topic` and briefly for any extra ones. Returns the number received. */
 static unsigned count(struct scene *scene, const char *topic, unsigned expected)
 {
     struct peer_message message;
@@ -44,7 +44,7 @@ static unsigned count(struct scene *scene, const char *topic, unsigned expected)
     return found;
 }
 
-TEST_EACH_CLIENT(under_another_name_a_connector_has_the_same_session)
+TEST_EACH_CLIENT(renamed_connector_keeps_its_session)
 {
     struct scene scene;
     scene_open(&scene, NULL, "x");
@@ -69,8 +69,9 @@ static void check_crossing(const char *version)
     CHECK(all['x'] == 1 && all['y'] == 1 && all['z'] == 1 && all['w'] == 1 && all['v'] == 1);
     scene_close(&scene);
 }
-/* Whatever the source: without a type of its own the message is an Ev by two filters and a Da by the third. */
-TEST_EACH_CLIENT(where_filters_cross_a_stream_of_a_type_has_an_event_once)
+/* Streams E and D read by event type from any source. A message without a type field is an Ev for two filters and a Da
+ * for the third. */
+TEST_EACH_CLIENT(overlapping_filters_deliver_once_to_streams_that_read_by_type)
 {
     struct scene scene;
     struct peer_message message;
@@ -85,12 +86,13 @@ TEST_EACH_CLIENT(where_filters_cross_a_stream_of_a_type_has_an_event_once)
     CHECK(all['x'] == 2 && all['y'] == 2 && all['z'] == 1 && all['e'] == 2 && all['d'] == 1);
     scene_close(&scene);
 }
-TEST_EACH_CLIENT(where_filters_cross_each_stream_has_an_event_once)
+TEST_EACH_CLIENT(overlapping_filters_deliver_once_to_each_stream)
 {
     check_crossing("5");
     check_crossing("3.1.1");
 }
-/* Two sessions have a copy of each event that waits. Whatever comes after, x gets one, and so does the stream of a bare type. */
+/* Queues five events in two sessions with overlapping filters, then updates the program to `next`. Each stream must
+ * receive each event once, including streams that read by event type. */
 static void check_waiting(const char *next, unsigned expected)
 {
     struct scene scene;
@@ -103,14 +105,15 @@ static void check_waiting(const char *next, unsigned expected)
     CHECK_INT(count(&scene, "x", expected), expected);
     scene_close(&scene);
 }
-TEST_EACH_CLIENT(what_waits_for_filters_that_crossed_comes_once_when_one_of_them_goes)
+TEST_EACH_CLIENT(backlog_is_delivered_once_after_an_overlapping_filter_is_removed)
 {
     check_waiting(OF_MQ, 5);
     check_waiting(OF_MQ "stream Y = Ev.from(mq, topic: \"in/+/2\").to(mq, topic: \"y\")\n", 5);
     check_waiting(OF_MQ "stream Y = Ev.from(mq, topic: \"in/+/2\").to(mq, topic: \"y\")\n"
                         "stream E = Ev.where(true).to(mq, topic: \"x\")\n", 10);
 }
-/* Five events wait at the broker of mq while `before` gives way to `next`, and a later one behind them. Sink is another broker. */
+/* Queues five events and a sixth with a later timestamp at the broker of mq, then updates the program from `before` to
+ * `next`. The connector `sink` uses a different broker. */
 static void check_two_brokers(const char *before, const char *next, unsigned expected)
 {
     struct scene scene;
@@ -130,13 +133,13 @@ static void check_two_brokers(const char *before, const char *next, unsigned exp
 }
 #define FROM(name, connector, filter, more) "stream " name " = Ev.from(" connector ", topic: \"" filter "\"" more ").to(mq, topic: \"x\")\n"
 #define OF_BOTH FROM("C", "mq", "c", "") FROM("Y", "sink", "in/a/+", ", qos: 0")
-TEST_EACH_CLIENT(what_waits_at_one_broker_does_not_come_to_the_streams_of_another)
+TEST_EACH_CLIENT(backlog_does_not_reach_the_streams_of_another_broker)
 {
     check_two_brokers(OF_MQ OF_BOTH, OF_BOTH, 0);
     check_two_brokers(OF_MQ FROM("Y", "sink", "in/b", ""), FROM("Y", "sink", "in/#", ""), 0);
     check_two_brokers(OF_MQ, OF_MQ FROM("Y", "sink", "in/a/+", ""), 6);
 }
-TEST_EACH_CLIENT(what_waits_at_the_former_address_of_a_connector_comes_to_its_streams)
+TEST_EACH_CLIENT(backlog_at_the_previous_broker_address_is_drained)
 {
     const char *source = "stream X = Ev.from(mq, topic: \"in/a/+\").to(sink, topic: \"x\")\n" FROM("Y", "sink", "in/b", "");
     struct scene scene;
@@ -160,12 +163,12 @@ TEST_EACH_CLIENT(what_waits_at_the_former_address_of_a_connector_comes_to_its_st
 }
 #define TIMED ", time: ts, allowed_lateness: 1s"
 #define TIMED_X FROM("X", "mq", "in/a/+", TIMED)
-TEST_EACH_CLIENT(what_waits_in_a_former_session_may_wait_for_its_time_too)
+TEST_EACH_CLIENT(backlog_of_a_retired_session_is_buffered_for_event_time)
 {
     check_two_brokers(TIMED_X, TIMED_X FROM("Y", "sink", "in/a/+", TIMED), 5);
     check_two_brokers(TIMED_X, TIMED_X FROM("Y", "mq", "in/+/1", TIMED) "stream E = Ev.where(true).to(mq, topic: \"x\")\n", 15);
 }
-/* Sessions come and go with the programs; x gets every event that is published meanwhile. */
+/* Cycles through programs that need different sessions. Every event published during the updates must reach topic x. */
 static void check_updates(const char *version)
 {
     static const char *const programs[] = {
@@ -182,7 +185,7 @@ static void check_updates(const char *version)
     unsigned sent = 0, lost = 0, distinct = 0;
     memset(seen, 0, sizeof seen);
     scene_open(&scene, version, "x");
-    scene.start.keepalive = "33";                        /* of mq: beside sink it has connections of its own */
+    scene.start.keepalive = "33"; /* A different keepalive prevents mq from sharing connections with sink. */
     CHECK(run(&scene, OF_MQ));
     for (unsigned i = 0; i < UPDATES; i++) {
         scene.start.source = programs[(i * 7 + i / 5 + 1) % ARRAY_COUNT(programs)];
@@ -207,25 +210,26 @@ static void check_updates(const char *version)
     CHECK_INT(lost, 0);
     scene_close(&scene);
 }
-TEST_EACH_CLIENT(whatever_an_update_changes_no_event_is_lost)
+TEST_EACH_CLIENT(updates_lose_no_events)
 {
     check_updates("5");
     check_updates("3.1.1");
 }
-/* Each connection costs the broker a session: a program gets so many and no more. */
-TEST(too_many_filters_that_cross_are_refused)
+/* Each overlapping filter needs its own connection and broker session, so their number is limited. */
+TEST(too_many_overlapping_filters_are_rejected)
 {
     struct rig rig;
     struct text_builder source = { 0 };
     rig_open(&rig, HOST_LINK_STANDALONE);
-    for (unsigned mask = 0; mask < 256; mask++) {        /* four levels of eight are wildcards: none is inside another, and a/a/a/a/a/a/a/a fits all */
+    /* Use wildcards for four of eight levels. No filter covers another, but all match a/a/a/a/a/a/a/a. */
+    for (unsigned mask = 0; mask < 256; mask++) {
         if (__builtin_popcount(mask) != 4) continue;
         text_append_format(&source, "stream S%u = Ev.from(mq, topic: \"", mask);
         for (unsigned k = 0; k < 8; k++) text_append_format(&source, "%s%s", k == 0 ? "" : "/", (mask >> k & 1u) != 0 ? "+" : "a");
         text_append_cstr(&source, "\")\n");
     }
     CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = text_builder_cstr(&source) }), 0);
-    CHECK(rig_until_state(&rig, RUN_FAILED) && strstr(rig.error, "cross each other") != NULL);
+    CHECK(rig_until_state(&rig, RUN_FAILED) && strstr(rig.error, "and each needs its own connection") != NULL);
     text_builder_free(&source);
     rig_close(&rig);
 }

@@ -1,4 +1,5 @@
-/* What a standby is told, and what it keeps. Whole workers with a broker: tests/api/follow_test.py. */
+/* Tests how a standby applies replicated records and buffers outputs. The tests in tests/api cover replication between
+ * real workers. */
 #include "tests/unit/test.h"
 #include "worker/host/follower.h"
 #include "worker/host/input_log.h"
@@ -34,7 +35,7 @@ static void begin(struct instance *follower, const struct instance *running)
     uint64_t known = 0;
     instance_start_following(follower);
     following_begin(running, &record);
-    for (size_t at = 0; at < record.length; at++) {                         /* it arrives as it likes */
+    for (size_t at = 0; at < record.length; at++) { /* Deliver the snapshot one byte at a time. */
         CHECK_INT(known, 0);
         CHECK_INT(instance_follow(follower, bytes_of(record.data + at, 1), &known, &why), 0);
     }
@@ -59,7 +60,7 @@ static void check_kept(const struct instance *instance, const char *expected)
     CHECK_STR(text_builder_cstr(&found), expected);
 }
 
-TEST(a_standby_publishes_what_has_not_reached_its_sink)
+TEST(standby_buffers_outputs_until_their_delivery_is_confirmed)
 {
     struct instance *running = make(PROGRAM), *follower = make(PROGRAM);
     uint64_t known;
@@ -75,7 +76,7 @@ TEST(a_standby_publishes_what_has_not_reached_its_sink)
     instance_free(follower);
 }
 
-TEST(a_new_copy_takes_the_place_of_the_former)
+TEST(new_snapshot_replaces_the_standby_state)
 {
     struct instance *running = make(PROGRAM), *follower = make(PROGRAM);
     uint64_t known;
@@ -89,7 +90,7 @@ TEST(a_new_copy_takes_the_place_of_the_former)
     instance_free(follower);
 }
 
-TEST(a_standby_refuses_what_it_cannot_follow)
+TEST(standby_rejects_invalid_records_and_foreign_snapshots)
 {
     struct instance *running = make(PROGRAM), *other = make(THREES);
     struct instance *follower = make(PROGRAM);
@@ -98,7 +99,8 @@ TEST(a_standby_refuses_what_it_cannot_follow)
     OWNED(text_builder) why = { 0 };
     uint64_t known;
     instance_start_following(follower);
-    CHECK_INT(tell(follower, message(1, "{\"n\":1}"), &known), ERR_PROTOCOL);        /* before the state */
+    /* An input record must not precede the snapshot. */
+    CHECK_INT(tell(follower, message(1, "{\"n\":1}"), &known), ERR_PROTOCOL);
     pipeline_input(other->pipeline, 0, TEXT("in"), bytes_of("{\"n\":1}", 7), 1, &result);
     following_begin(other, &state);
     CHECK_INT(instance_follow(follower, bytes_buffer_view(&state), &known, &why), ERR_CONFLICT);
@@ -111,7 +113,7 @@ TEST(a_standby_refuses_what_it_cannot_follow)
     instance_free(follower);
 }
 
-TEST(records_have_bounds)
+TEST(truncated_and_oversized_records_are_detected)
 {
     OWNED(bytes_buffer) bytes = { 0 };
     struct input_record record = message(1, "{}"), read;
@@ -122,7 +124,7 @@ TEST(records_have_bounds)
         rest = bytes_of(bytes.data, length);
         CHECK(input_record_read(&rest, &read) == INPUT_INCOMPLETE && rest.length == length);
     }
-    memset(bytes.data + 8, 0xFF, 8);                                        /* of topic and payload */
+    memset(bytes.data + 8, 0xFF, 8); /* Corrupt the topic and payload lengths. */
     rest = bytes_buffer_view(&bytes);
     CHECK(input_record_read(&rest, &read) == INPUT_BROKEN);
 }

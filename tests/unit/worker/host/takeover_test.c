@@ -1,20 +1,20 @@
-/* Who took the session? */
+/* Tests the heuristic that distinguishes a session takeover by another client from a broker restart. */
 #include "tests/unit/test.h"
 #include "worker/host/broker_gate.h"
 
 static const struct takeover_others alone = { 0, 0 }, in_company = { 3, 7 };
 
-TEST(a_connection_that_alone_was_closed_and_is_answered_at_once_was_taken)
+TEST(takeover_is_detected_if_other_connections_stay_up)
 {
     struct takeover_watch w = { 0 };
     CHECK(!takeover_on_up(&w, &in_company, 100));
     CHECK(!takeover_on_closed(&w, &in_company, 50000));
-    CHECK_INT(takeover_pause_ms(&w), 0);                             /* it may have been anything: back at once */
+    CHECK_INT(takeover_pause_ms(&w), 0); /* The cause is still unknown, so the reconnect is not delayed. */
     CHECK(takeover_on_up(&w, &in_company, 50005));
-    CHECK(takeover_on_closed(&w, &in_company, 50900));               /* again */
-    CHECK(!takeover_on_up(&w, &in_company, 52000));                  /* has been said */
+    CHECK(takeover_on_closed(&w, &in_company, 50900)); /* A second disconnect is detected as a takeover immediately. */
+    CHECK(!takeover_on_up(&w, &in_company, 52000)); /* This takeover was already reported. */
 }
-TEST(without_company_the_second_time_tells)
+TEST(single_connection_detects_a_takeover_on_the_second_disconnect)
 {
     struct takeover_watch w = { 0 };
     (void)takeover_on_up(&w, &alone, 100);
@@ -22,25 +22,27 @@ TEST(without_company_the_second_time_tells)
     CHECK(!takeover_on_up(&w, &alone, 50005));
     CHECK(takeover_on_closed(&w, &alone, 51000));
     (void)takeover_on_up(&w, &alone, 52000);
-    CHECK(!takeover_on_closed(&w, &alone, 62000));                   /* ten seconds later it is another story */
+    CHECK(!takeover_on_closed(&w, &alone, 62000)); /* A disconnect ten seconds later is considered unrelated. */
 }
-TEST(a_broker_that_restarts_steals_nothing)
+TEST(broker_restart_is_not_a_takeover)
 {
     static const struct takeover_others before = { 3, 7 }, after = { 0, 10 };
     struct takeover_watch w = { 0 };
-    for (uint64_t now_ms = 1000; now_ms < 9000; now_ms += 1000) {    /* again and again: its other connections were lost too */
+    /* Repeated restarts in which the other connections are also lost. */
+    for (uint64_t now_ms = 1000; now_ms < 9000; now_ms += 1000) {
         CHECK(!takeover_on_closed(&w, &before, now_ms));
         CHECK(!takeover_on_up(&w, &after, now_ms + 50));
         CHECK_INT(takeover_pause_ms(&w), 0);
     }
-    for (uint64_t now_ms = 1000; now_ms < 9000; now_ms += 1000) {    /* no other connection, but it was not there for a moment */
+    /* Repeated restarts with a single connection that finds the broker unreachable. */
+    for (uint64_t now_ms = 1000; now_ms < 9000; now_ms += 1000) {
         CHECK(!takeover_on_closed(&w, &alone, now_ms));
         takeover_on_explained(&w);
         CHECK(!takeover_on_up(&w, &alone, now_ms + 50));
         CHECK_INT(takeover_pause_ms(&w), 0);
     }
 }
-TEST(who_is_pushed_out_comes_back_at_most_once_a_second)
+TEST(repeated_takeovers_increase_the_reconnect_delay)
 {
     struct takeover_watch w = { 0 };
     static const uint64_t pauses_ms[] = { 0, 1000, 2000, 4000, 4000, 4000 };

@@ -1,4 +1,4 @@
-/* A foreign client takes the broker session of a pipeline, on a real mosquitto: it closes the socket and says nothing. */
+/* Tests session takeover detection against Mosquitto, which closes the old connection without giving a reason. */
 #include <stdio.h>
 #include <string.h>
 
@@ -27,14 +27,14 @@ static bool is_refused(struct rig *rig, void *arg)
     (void)arg;
     return strstr(rig->error, "connection refused") != NULL;
 }
-/* Connects with the id of the pipeline; true when that was noticed. */
+/* Connects with the pipeline's client id. Returns true once the host reports a status change. */
 static bool steal(struct rig *rig, const struct broker *broker, struct peer *thief)
 {
     uint32_t reports = rig->reports;
     return peer_connect(thief, broker, "perun-p1") && rig_until(rig, has_reported_since, &reports);
 }
 
-TEST(a_session_that_is_stolen_twice_is_told_counted_and_taken_back_without_haste)
+TEST(second_takeover_is_reported_and_delays_the_reconnect)
 {
     struct broker broker;
     struct rig rig;
@@ -45,20 +45,21 @@ TEST(a_session_that_is_stolen_twice_is_told_counted_and_taken_back_without_haste
     CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = PASS, .broker = &broker }), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(steal(&rig, &broker, &thief));
-    CHECK(!says_theft(&rig, NULL));                      /* it may have been the broker's restart */
+    CHECK(!says_theft(&rig, NULL)); /* A single disconnect could also be a broker restart. */
     CHECK(rig_until(&rig, is_back, NULL));
     uint64_t before_ms = uv_now(&rig.loop);
     CHECK(steal(&rig, &broker, &again));
     CHECK(rig_until(&rig, says_theft, NULL));
     CHECK_INT(rig_metric(&rig, TAKEOVERS), 1);
     CHECK(rig_until(&rig, is_back, NULL));
-    CHECK(uv_now(&rig.loop) - before_ms >= 900);           /* the pause is a second; the clocks are two */
+    /* The delay is 1 s. Allow for the difference between the clocks of the two event loops. */
+    CHECK(uv_now(&rig.loop) - before_ms >= 900);
     peer_close(&thief);
     peer_close(&again);
     rig_close(&rig);
     broker_end(&broker);
 }
-TEST(beside_a_connection_that_lives_on_the_first_theft_is_counted)
+TEST(first_takeover_is_counted_if_another_connection_stays_up)
 {
     struct broker broker;
     struct rig rig;
@@ -78,7 +79,7 @@ TEST(beside_a_connection_that_lives_on_the_first_theft_is_counted)
     rig_close(&rig);
     broker_end(&broker);
 }
-TEST(a_restarted_broker_is_not_taken_for_a_thief)
+TEST(real_broker_restart_is_not_counted_as_a_takeover)
 {
     struct broker broker;
     struct rig rig;
@@ -89,7 +90,7 @@ TEST(a_restarted_broker_is_not_taken_for_a_thief)
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     for (int i = 0; i < 3; i++) {
         broker_stop(&broker);
-        CHECK(rig_until(&rig, is_refused, NULL));        /* an attempt that nobody answers */
+        CHECK(rig_until(&rig, is_refused, NULL)); /* Wait until a reconnect attempt has failed. */
         broker_restart(&broker);
         CHECK(rig_until(&rig, is_back, NULL));
     }

@@ -1,10 +1,11 @@
-/* Which output does the broker hang up on? Only that one is given up. */
+/* Tests that the client identifies an output that makes the broker disconnect and discards only that output. */
 #include "tests/unit/test.h"
 #include "worker/mqtt/acceptance.h"
 
 static const struct acceptance_limits none = { UINT32_MAX, 2, true, false };
 
-struct story {                           /* a client and a broker that hangs up on some topics */
+/* Simulates a client whose broker disconnects when it receives certain outputs. */
+struct story {
     struct acceptance acceptance;
     uint64_t now_ms;
     uint32_t connections;
@@ -20,7 +21,8 @@ static void connect_again(struct story *s)
     s->connections++;
     acceptance_on_up(&s->acceptance, &none, s->now_ms);
 }
-/* Sends one that comes first on each connection until the broker takes it or it is given up; waits as long as it is told to. */
+/* Sends an output, waiting and reconnecting as needed, until the broker accepts it or the client discards it. Unless
+ * `is_accepted` is set, the broker disconnects each time with `broker_reason`, which may be NULL. */
 static enum acceptance_verdict deliver(struct story *s, const char *topic, size_t bytes, bool is_liked, const char *told)
 {
     struct outbox_item item = item_of(topic, ++s->position);
@@ -40,18 +42,20 @@ static enum acceptance_verdict deliver(struct story *s, const char *topic, size_
         connect_again(s);
     }
 }
-TEST(what_a_broker_hangs_up_on_again_and_again_is_given_up_and_nothing_else)
+TEST(only_the_output_that_repeatedly_causes_disconnects_is_discarded)
 {
     struct story s = { 0 };
     connect_again(&s);
     CHECK_INT(deliver(&s, "bad", 100, false, NULL), ACCEPTANCE_GIVE_UP);
     CHECK_INT(s.connections, 2 + ACCEPTANCE_CUTS);
     CHECK(deliver(&s, "good", 100, true, NULL) != ACCEPTANCE_GIVE_UP && deliver(&s, "good", 100000, true, NULL) != ACCEPTANCE_GIVE_UP);
-    CHECK(deliver(&s, "bad", 99, true, NULL) != ACCEPTANCE_GIVE_UP);                 /* it was the size */
-    CHECK(deliver(&s, "bad", 100, true, NULL) != ACCEPTANCE_GIVE_UP);                /* or something that has passed */
+    /* A smaller output is still tried, because the size may have been the cause. */
+    CHECK(deliver(&s, "bad", 99, true, NULL) != ACCEPTANCE_GIVE_UP);
+    /* The same size is also tried, because the cause may have been temporary. */
+    CHECK(deliver(&s, "bad", 100, true, NULL) != ACCEPTANCE_GIVE_UP);
     CHECK_INT(s.acceptance.suspects_count, 0);
 }
-TEST(a_topic_of_which_several_were_given_up_is_tried_again_once_a_minute)
+TEST(blocked_topic_is_retried_once_a_minute)
 {
     struct story s = { 0 };
     connect_again(&s);
@@ -67,12 +71,13 @@ TEST(a_topic_of_which_several_were_given_up_is_tried_again_once_a_minute)
     CHECK(deliver(&s, "bad", 100, true, NULL) != ACCEPTANCE_GIVE_UP);
     CHECK(deliver(&s, "bad", 100, true, NULL) == ACCEPTANCE_SEND || s.acceptance.alone > 0);
 }
-TEST(a_broker_that_says_why_is_believed_the_first_time)
+TEST(output_is_discarded_sooner_if_the_broker_gives_a_reason)
 {
     struct story s = { 0 };
     connect_again(&s);
     CHECK_INT(deliver(&s, "bad", 100, false, "not authorized"), ACCEPTANCE_GIVE_UP);
-    CHECK_INT(s.connections, 3);                                     /* with others, alone, and without it */
+    /* The output is sent normally on the first connection, sent alone on the second, and discarded on the third. */
+    CHECK_INT(s.connections, 3);
     CHECK_STR(s.acceptance.reason, "not authorized");
 }
 static enum acceptance_verdict ask(struct story *s, const char *topic)
@@ -85,7 +90,7 @@ static void send_one(struct story *s, const char *topic)
     struct outbox_item item = item_of(topic, ++s->position);
     acceptance_on_sent(&s->acceptance, &item, 100, false, s->now_ms);
 }
-TEST(who_was_refused_by_name_when_the_broker_hangs_up_is_why)
+TEST(disconnect_is_attributed_to_the_output_that_was_just_rejected)
 {
     struct story s = { 0 };
     struct outbox_item bad = item_of("bad", 1);
@@ -102,8 +107,9 @@ TEST(who_was_refused_by_name_when_the_broker_hangs_up_is_why)
     acceptance_on_survived(&s.acceptance);
     CHECK(!acceptance_on_cut(&s.acceptance, NULL, s.now_ms));
 }
-/* Of MQTT 5 and QoS 1 the refusal would have been told, so it is more likely that another client has taken the session. */
-TEST(a_silent_end_is_laid_to_outputs_only_where_the_broker_names_none)
+/* An MQTT 5 broker would have rejected a QoS 1 output with a reason code. A disconnect without one is more likely a
+ * session takeover. */
+TEST(unexplained_disconnect_blames_outputs_only_without_reason_codes)
 {
     for (int i = 0; i < 2; i++) {
         struct story s = { 0 };
@@ -116,8 +122,8 @@ TEST(a_silent_end_is_laid_to_outputs_only_where_the_broker_names_none)
         CHECK(acceptance_is_wary(&s.acceptance, s.now_ms));
     }
 }
-/* Inputs come again with the connection, so the outputs of now stand in front of the one that is meant, each time. */
-TEST(one_behind_many_others_is_found)
+/* Inputs are redelivered on each reconnect, so many harmless outputs precede the offending output every time. */
+TEST(offending_output_is_found_after_many_harmless_ones)
 {
     struct story s = { 0 };
     for (unsigned round = 0; round < 20; round++) {
@@ -134,28 +140,30 @@ TEST(one_behind_many_others_is_found)
         acceptance_on_sent(&s.acceptance, &bad, 100, verdict == ACCEPTANCE_SEND_ALONE, s.now_ms);
         CHECK(acceptance_on_cut(&s.acceptance, NULL, ++s.now_ms));
     }
-    test_fail(__FILE__, __LINE__, "not found");
+    test_fail(__FILE__, __LINE__, "the offending output was never discarded");
 }
-TEST(a_cut_says_nothing_of_outputs_that_the_broker_has_taken_or_long_had)
+TEST(disconnect_is_not_attributed_to_confirmed_or_old_outputs)
 {
     struct story s = { 0 };
     struct outbox_item item = item_of("t", 1);
     connect_again(&s);
-    CHECK(!acceptance_on_cut(&s.acceptance, NULL, s.now_ms));     /* nothing was sent */
+    CHECK(!acceptance_on_cut(&s.acceptance, NULL, s.now_ms)); /* No output was sent. */
     connect_again(&s);
     acceptance_on_sent(&s.acceptance, &item, 100, false, s.now_ms);
-    CHECK(!acceptance_on_cut(&s.acceptance, NULL, s.now_ms + 5000));      /* it fell silent, and then it went */
+    /* The disconnect occurs 5 s after the last output. */
+    CHECK(!acceptance_on_cut(&s.acceptance, NULL, s.now_ms + 5000));
     connect_again(&s);
     struct outbox_item last = item_of("t", 2);
     last.qos = 0;
     acceptance_on_sent(&s.acceptance, &last, 100, false, s.now_ms);
-    CHECK(acceptance_on_cut(&s.acceptance, NULL, s.now_ms));      /* nobody says that it was taken */
+    /* A QoS 0 output is not acknowledged, so it remains a suspect. */
+    CHECK(acceptance_on_cut(&s.acceptance, NULL, s.now_ms));
     connect_again(&s);
     acceptance_on_sent(&s.acceptance, &last, 100, false, s.now_ms);
     acceptance_on_answer(&s.acceptance);
     CHECK(!acceptance_on_cut(&s.acceptance, NULL, s.now_ms));
 }
-TEST(a_broker_that_restarts_or_another_owner_of_the_session_makes_nobody_go_alone)
+TEST(restarts_and_takeovers_do_not_start_a_search)
 {
     struct story s = { 0 };
     for (int i = 0; i < 5; i++) {
@@ -167,10 +175,10 @@ TEST(a_broker_that_restarts_or_another_owner_of_the_session_makes_nobody_go_alon
         CHECK(acceptance_on_cut(&s.acceptance, NULL, s.now_ms));
     }
 }
-TEST(connections_that_end_in_their_first_moments_have_other_reasons)
+TEST(immediate_disconnects_do_not_discard_outputs)
 {
     struct story s = { 0 };
-    for (int i = 0; i < 100; i++) {                                  /* another client takes the session at once, each time */
+    for (int i = 0; i < 100; i++) { /* Simulate another client that takes over the session right after each connect. */
         connect_again(&s);
         struct outbox_item item = item_of("t", ++s.position);
         enum acceptance_verdict verdict = acceptance_ask(&s.acceptance, &item, 100, 0, s.now_ms);
@@ -179,7 +187,7 @@ TEST(connections_that_end_in_their_first_moments_have_other_reasons)
         (void)acceptance_on_cut(&s.acceptance, NULL, s.now_ms + 1);
     }
 }
-TEST(what_the_broker_says_of_its_limits_is_believed)
+TEST(announced_broker_limits_are_applied)
 {
     struct acceptance acceptance = { 0 };
     struct outbox_item item = item_of("t", 1);
@@ -193,7 +201,7 @@ TEST(what_the_broker_says_of_its_limits_is_believed)
         item = item_of("t", 2);
         item.retain = true;
         const char *lack = acceptance_fit(&acceptance, &item);
-        CHECK_STR(lack == NULL ? "told before" : lack, i == 0 ? "retained messages" : "told before");
+        CHECK_STR(lack == NULL ? "already reported" : lack, i == 0 ? "retained messages" : "already reported");
         CHECK(item.qos == 0 && !item.retain);
     }
 }

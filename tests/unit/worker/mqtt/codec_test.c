@@ -1,4 +1,4 @@
-/* Packets byte for byte as the standards print them, and every way a broker can send them wrong. */
+/* Tests that MQTT packets are encoded as the standards specify and that malformed packets are rejected. */
 #include "worker/mqtt/codec.h"
 
 #include "tests/unit/test.h"
@@ -10,7 +10,7 @@ static struct bytes body_of(const struct bytes_buffer *packet)
     return bytes_of(packet->data + frame.head_bytes, frame.body_bytes);
 }
 
-TEST(a_fixed_header_is_read_when_it_is_there)
+TEST(fixed_header_is_parsed_once_complete)
 {
     static const struct { uint8_t bytes[6]; size_t length; int rc; size_t head, body; } cases[] = {
         { { 0x30 }, 1, ERR_BUSY, 0, 0 },
@@ -31,7 +31,7 @@ TEST(a_fixed_header_is_read_when_it_is_there)
     }
 }
 
-TEST(connect_of_version_5_keeps_its_session_and_limits_what_is_under_way)
+TEST(v5_connect_has_session_expiry_and_receive_maximum)
 {
     struct bytes_buffer out = { 0 };
     mqtt_connect_write(&out, &(struct mqtt_connect){ .client_id = "a", .username = "u", .password = "p", .keepalive_s = 60, .is_v5 = true,
@@ -53,7 +53,7 @@ TEST(connect_of_version_3_1_1_has_no_properties)
     bytes_buffer_free(&out);
 }
 
-TEST(a_publication_goes_to_bytes_and_back_in_both_versions)
+TEST(publish_round_trips_in_both_versions)
 {
     for (int is_v5 = 0; is_v5 <= 1; is_v5++) {
         for (uint8_t qos = 0; qos <= 2; qos++) {
@@ -75,7 +75,7 @@ TEST(a_publication_goes_to_bytes_and_back_in_both_versions)
     }
 }
 
-TEST(a_message_names_the_lowest_subscription_that_it_came_by)
+TEST(publish_reports_the_lowest_subscription_id)
 {
     static const uint8_t body[] = { 0, 1, 'a', 0, 7, 7, 0x0b, 3, 0x0b, 0x81, 1, 0x0b, 2, '{', '}' }, none[] = { 0, 1, 'a', 0, 7, 0 };
     struct mqtt_publish got;
@@ -86,22 +86,22 @@ TEST(a_message_names_the_lowest_subscription_that_it_came_by)
     CHECK_INT(got.subscription, 0);
 }
 
-TEST(publications_that_no_broker_may_send_are_refused)
+TEST(invalid_publish_packets_are_rejected)
 {
     static const struct { uint8_t first; uint8_t body[8]; size_t length; } cases[] = {
-        { 0x36, { 0, 1, 'a', 0, 1 }, 5 },              /* QoS 3 does not exist */
-        { 0x32, { 0, 1, 'a', 0, 0 }, 5 },              /* packet id 0 */
+        { 0x36, { 0, 1, 'a', 0, 1 }, 5 }, /* QoS 3 does not exist. */
+        { 0x32, { 0, 1, 'a', 0, 0 }, 5 }, /* Packet id 0 is invalid. */
         { 0x34, { 0, 1, 'a', 0, 0 }, 5 },
-        { 0x30, { 0, 0 }, 2 },                         /* no topic */
-        { 0x30, { 0, 1, 0xff }, 3 },                   /* no UTF-8 */
-        { 0x30, { 0, 1, 0 }, 3 },                      /* NUL */
+        { 0x30, { 0, 0 }, 2 }, /* Empty topic. */
+        { 0x30, { 0, 1, 0xff }, 3 }, /* The topic is not valid UTF-8. */
+        { 0x30, { 0, 1, 0 }, 3 }, /* The topic contains a NUL byte. */
     };
     struct mqtt_publish got;
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++)
         CHECK_INT(mqtt_publish_read(cases[i].first, bytes_of(cases[i].body, cases[i].length), false, &got), ERR_PROTOCOL);
 }
 
-TEST(connack_properties_are_read_or_stepped_over)
+TEST(connack_properties_are_parsed_or_skipped)
 {
     static const uint8_t body[] = { 1, 0, 19, 0x21, 0, 10, 0x13, 0, 30, 0x27, 0, 1, 0, 0, 0x12, 0, 1, 'x', 0x24, 1, 0x25, 0 };
     struct mqtt_connack got;
@@ -138,7 +138,7 @@ TEST(acknowledgements_carry_their_reason_in_version_5)
     CHECK_INT(mqtt_ack_read(bytes_of(plain, 1), true, &id, &code), ERR_PROTOCOL);
 }
 
-TEST(subscriptions_and_their_answers)
+TEST(subscribe_is_encoded_and_suback_is_parsed)
 {
     struct bytes_buffer out = { 0 };
     struct mqtt_filter filters[] = { { "a/+", 1 }, { "b", 0 } };
@@ -159,7 +159,7 @@ TEST(subscriptions_and_their_answers)
     bytes_buffer_free(&out);
 }
 
-TEST(the_short_packets_are_as_short_as_they_can_be)
+TEST(acks_pings_and_disconnects_use_the_shortest_encoding)
 {
     struct bytes_buffer out = { 0 };
     for (enum mqtt_type type = MQTT_PUBACK; type <= MQTT_PUBCOMP; type++) mqtt_ack_write(&out, type, 0x1234);

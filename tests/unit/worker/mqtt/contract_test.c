@@ -1,4 +1,5 @@
-/* What holds for a pipeline whatever its client, against real brokers: sizes, back-pressure, sinks elsewhere, limits of the broker. */
+/* Tests the delivery guarantees of the MQTT clients against real brokers: payload sizes, backpressure, sinks on another
+ * broker, sessions and broker limits. */
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -15,7 +16,8 @@
 #define ELSEWHERE "stream Out = Reading.from(mq, topic: \"in\").to(sink, topic: \"out\")\n"
 #define COUNT_MAX 4000u
 
-struct scene {                           /* a broker, perhaps one for the outputs, a host, and the two ends */
+/* A source broker, an optional sink broker, a host, a publisher and a subscriber. */
+struct scene {
     struct broker broker, sink;
     struct rig rig;
     struct peer in, out;
@@ -62,7 +64,8 @@ static bool send_numbers(struct scene *scene, unsigned from, unsigned to)
     }
     return true;
 }
-/* Counts by number what arrives until `expected` have, each so many times, and for a moment longer. */
+/* Counts the outputs in scene->seen by event number. Waits until `expected` events have each arrived `times` times, and
+ * briefly for any extra ones. */
 static void collect_times(struct scene *scene, unsigned expected, unsigned times)
 {
     struct peer_message message;
@@ -90,8 +93,8 @@ static unsigned repeated(const struct scene *scene)
     return result;
 }
 
-/* ---- sizes --------------------------------------------------------------------------------------------------------------- */
-/* {"s":"xx.."} of `length` bytes; the caller frees it. */
+/* ---- Payload sizes ---- */
+/* Returns a JSON object of exactly `length` bytes. The caller must free it. */
 static struct bytes object_of(size_t length)
 {
     char *text = malloc(length);
@@ -101,7 +104,7 @@ static struct bytes object_of(size_t length)
     memcpy(text + length - 2, "\"}", 2);
     return bytes_of(text, length);
 }
-TEST_EACH_CLIENT(payloads_of_every_size_pass_or_become_dead_letters_and_are_acknowledged)
+TEST_EACH_CLIENT(payloads_of_any_size_are_processed_or_dead_lettered_and_acknowledged)
 {
     static const size_t sizes[] = { 0, LIMIT_PAYLOAD_BYTES_MAX + 1, 3u << 20, 12, LIMIT_PAYLOAD_BYTES_MAX };
     struct scene scene;
@@ -133,13 +136,14 @@ TEST_EACH_CLIENT(payloads_of_every_size_pass_or_become_dead_letters_and_are_ackn
     CHECK(scene_stops(&scene, 1));
     start.epoch = 2;
     CHECK(scene_runs(&scene, start));
-    CHECK(!peer_receive(&scene.out, &message, 200) && !peer_receive(&dead, &message, 50));     /* all were acknowledged */
+    /* All inputs were acknowledged, so none is redelivered. */
+    CHECK(!peer_receive(&scene.out, &message, 200) && !peer_receive(&dead, &message, 50));
     peer_close(&dead);
     scene_close(&scene);
 }
 
-/* ---- back-pressure ------------------------------------------------------------------------------------------------------- */
-TEST_EACH_CLIENT(the_smallest_windows_still_deliver_everything_once)
+/* ---- Backpressure ---- */
+TEST_EACH_CLIENT(window_of_one_delivers_every_message_once)
 {
     struct scene scene;
     scene_open(&scene, NULL);
@@ -152,12 +156,12 @@ TEST_EACH_CLIENT(the_smallest_windows_still_deliver_everything_once)
     CHECK_INT(repeated(&scene), 0);
     scene_close(&scene);
 }
-TEST_EACH_CLIENT(a_sink_that_stands_still_slows_the_source_and_loses_nothing)
+TEST_EACH_CLIENT(stalled_sink_applies_backpressure_without_loss)
 {
     struct scene scene;
     scene_open(&scene, "");
     struct rig_start start = start_of(&scene, 1);
-    start.answer_ms = "60000";                           /* who gives the sink up sends it again what it has already */
+    start.answer_ms = "60000"; /* Avoid a response timeout, because reconnecting to the sink would cause duplicates. */
     CHECK(scene_runs(&scene, start));
     CHECK(send_numbers(&scene, 0, 100));
     broker_freeze(&scene.sink, true);
@@ -172,7 +176,7 @@ TEST_EACH_CLIENT(a_sink_that_stands_still_slows_the_source_and_loses_nothing)
     CHECK_INT(counts_sum(&counts), counts.events_in);
     scene_close(&scene);
 }
-TEST(a_sink_that_comes_back_to_more_than_its_window_lets_the_source_go_on)
+TEST(source_resumes_when_the_sink_returns_to_a_large_backlog)
 {
     struct scene scene;
     rig_client = "native";
@@ -188,7 +192,7 @@ TEST(a_sink_that_comes_back_to_more_than_its_window_lets_the_source_go_on)
     CHECK_INT(rig_counts(&scene.rig, 3000).events_out, 3000);
     scene_close(&scene);
 }
-TEST(a_sink_that_dies_with_a_full_window_lets_the_source_go_on)
+TEST(source_resumes_when_the_sink_dies_with_a_full_window)
 {
     struct scene scene;
     rig_client = "native";
@@ -199,7 +203,8 @@ TEST(a_sink_that_dies_with_a_full_window_lets_the_source_go_on)
     CHECK(scene_runs(&scene, start));
     broker_freeze(&scene.sink, true);
     CHECK(send_numbers(&scene, 0, 1200));
-    CHECK_INT(rig_counts(&scene.rig, 257).events_out, 257);     /* its window, and one that waits */
+    /* 256 outputs fill the sink's in-flight window, and one more is queued. */
+    CHECK_INT(rig_counts(&scene.rig, 257).events_out, 257);
     CHECK(kill(scene.sink.pid, SIGKILL) == 0);
     broker_stop(&scene.sink);
     CHECK_INT(rig_counts(&scene.rig, 1000).events_out, 1000);
@@ -207,8 +212,9 @@ TEST(a_sink_that_dies_with_a_full_window_lets_the_source_go_on)
     CHECK_INT(rig_counts(&scene.rig, 1200).events_out, 1200);
     scene_close(&scene);
 }
-/* Inputs of a megabyte wait while no acknowledgement can be read past them: that must not become for ever. */
-TEST(large_inputs_behind_a_full_window_do_not_block_the_acknowledgements_that_open_it)
+/* Acknowledgements arrive on the same socket as inputs. Large inputs that wait for window capacity must not prevent the
+ * client from reading them. */
+TEST(large_inputs_do_not_deadlock_a_full_window)
 {
     struct scene scene;
     rig_client = "native";
@@ -228,8 +234,8 @@ TEST(large_inputs_behind_a_full_window_do_not_block_the_acknowledgements_that_op
     scene_close(&scene);
 }
 
-/* ---- outputs on another broker ------------------------------------------------------------------------------------------- */
-TEST(an_input_is_not_acknowledged_before_the_other_broker_has_its_output)
+/* ---- Outputs to another broker ---- */
+TEST(input_is_acknowledged_only_after_the_sink_broker_has_its_output)
 {
     struct scene scene;
     rig_client = "native";
@@ -241,7 +247,7 @@ TEST(an_input_is_not_acknowledged_before_the_other_broker_has_its_output)
     broker_stop(&scene.sink);
     CHECK(send_numbers(&scene, 10, 15));
     CHECK_INT(rig_counts(&scene.rig, 15).events_out, 15);
-    rig_close(&scene.rig);                         /* the outputs of the last five die with it */
+    rig_close(&scene.rig); /* Closing the host discards the last five outputs, which were not delivered. */
     broker_restart(&scene.sink);
     CHECK(peer_connect(&scene.out, &scene.sink, "t-out") && peer_subscribe(&scene.out, "out"));
     rig_open(&scene.rig, HOST_LINK_STANDALONE);
@@ -260,7 +266,8 @@ static bool has_source(struct rig *rig, void *arg)
         if (strcmp(view.connections[i].connector_name, "mq") == 0) return view.connections[i].is_connected;
     return false;
 }
-/* The file of its certificate authority is missing on this worker: the input waits for another one, or for another connector. */
+/* The sink's CA file is missing on this worker. The inputs must stay at the broker until the pipeline moves or its
+ * connector is fixed. */
 TEST(an_input_is_not_acknowledged_while_its_sink_cannot_be_opened)
 {
     struct scene scene;
@@ -277,8 +284,10 @@ TEST(an_input_is_not_acknowledged_while_its_sink_cannot_be_opened)
     CHECK_INT(repeated(&scene), 0);
     scene_close(&scene);
 }
-#define SETTLE_MS 4000u                  /* so long a stop waits for the other broker: on a machine that stands still longer, inputs may come again */
-TEST(a_move_waits_for_the_other_broker_and_repeats_nothing)
+/* Maximum time that a stop waits for the sink broker. If the test machine stalls for longer, inputs may be
+ * redelivered. */
+#define SETTLE_MS 4000u
+TEST(migration_waits_for_the_sink_broker_and_causes_no_duplicates)
 {
     struct scene scene;
     unsigned slow_stops = 0;
@@ -297,7 +306,7 @@ TEST(a_move_waits_for_the_other_broker_and_repeats_nothing)
     if (slow_stops == 0) CHECK_INT(repeated(&scene), 0);
     scene_close(&scene);
 }
-TEST(a_close_does_not_wait_for_ever_for_the_other_broker)
+TEST(close_times_out_if_the_sink_broker_is_stalled)
 {
     struct scene scene;
     rig_client = "native";
@@ -314,13 +323,13 @@ TEST(a_close_does_not_wait_for_ever_for_the_other_broker)
     scene_close(&scene);
 }
 
-/* ---- sessions ------------------------------------------------------------------------------------------------------------ */
+/* ---- Broker sessions ---- */
 static bool waits_for_its_broker(struct rig *rig, void *arg)
 {
     (void)arg;
     return rig->state == RUN_STARTING;
 }
-TEST_EACH_CLIENT(a_session_that_the_broker_forgot_is_told_and_one_that_it_kept_is_not)
+TEST_EACH_CLIENT(session_loss_is_counted_only_if_the_broker_lost_the_session)
 {
     static const char lost[] = "perun_pipeline_mqtt_sessions_lost_total{group=\"grp\",pipeline=\"px\",connector=\"mq\"}";
     struct scene scene;
@@ -339,31 +348,35 @@ TEST_EACH_CLIENT(a_session_that_the_broker_forgot_is_told_and_one_that_it_kept_i
     scene_close(&scene);
 }
 
-/* ---- numbers ------------------------------------------------------------------------------------------------------------- */
-/* The numbers begin anew with each instance, but what a broker drops while none runs lies behind what it has kept. */
-TEST_EACH_CLIENT(what_a_full_queue_drops_between_two_instances_is_counted_by_the_second)
+/* ---- Sequence numbers ---- */
+/* Gap detection restarts with each instance. A full broker queue drops the newest messages, so the new instance first
+ * receives the queued messages and then sees the gap. */
+TEST_EACH_CLIENT(messages_dropped_between_instances_are_counted_as_gaps)
 {
     struct scene scene = { 0 };
     struct peer_message message = { 0 };
-    broker_start_with(&scene.broker, "max_queued_bytes 500\nmax_inflight_messages 20\n");      /* it may learn late that nobody is there */
+    /* Also limit in-flight messages, because the broker may be slow to notice the disconnect. */
+    broker_start_with(&scene.broker, "max_queued_bytes 500\nmax_inflight_messages 20\n");
     rig_open(&scene.rig, HOST_LINK_STANDALONE);
     CHECK(peer_connect(&scene.in, &scene.broker, "t-in") && peer_connect(&scene.out, &scene.broker, "t-out") && peer_subscribe(&scene.out, "out"));
     struct rig_start start = { .epoch = 1, .broker = &scene.broker,
                                .source = "stream Out = Reading.from(mq, topic: \"in\", sequence: \"n\").where(n >= 200).to(mq, topic: \"out\")\n" };
     CHECK(scene_runs(&scene, start));
-    CHECK(scene_stops(&scene, 1));                       /* it has received nothing that could come again */
-    CHECK(send_numbers(&scene, 0, 200) && peer_publish(&scene.in, "elsewhere", ""));      /* the broker has them all */
+    CHECK(scene_stops(&scene, 1)); /* The first instance received no input, so nothing is redelivered. */
+    /* The acknowledged publish confirms that the broker has received all 200 messages. */
+    CHECK(send_numbers(&scene, 0, 200) && peer_publish(&scene.in, "elsewhere", ""));
     start.epoch = 2;
     CHECK(scene_runs(&scene, start));
     char last[32];
     unsigned published = 200;
-    do {                                                 /* while it still sends what it has kept it may drop the next one too */
+    do { /* Retry, because the broker may drop new messages until its queue has drained. */
         (void)snprintf(last, sizeof last, "{\"n\":%u}", published++);
         CHECK(peer_publish(&scene.in, "in", last));
         while (peer_receive(&scene.out, &message, 1000) && !text_is(message.payload, last)) {}
     } while (!text_is(message.payload, last) && published < 220);
     CHECK_TEXT(message.payload, last);
-    struct host_counts counts = rig_counts(&scene.rig, 1);                 /* they follow the outputs a moment later */
+    /* The counters are updated shortly after the outputs are sent. */
+    struct host_counts counts = rig_counts(&scene.rig, 1);
     for (int i = 0; i < 4000 && counts.events_in + counts.input_gaps < published; i++) {
         rig_run_ms(&scene.rig, 5);
         counts = rig_counts(&scene.rig, 1);
@@ -373,13 +386,13 @@ TEST_EACH_CLIENT(what_a_full_queue_drops_between_two_instances_is_counted_by_the
     scene_close(&scene);
 }
 
-/* ---- limits of the broker ------------------------------------------------------------------------------------------------ */
+/* ---- Broker limits ---- */
 static bool until_given_up(struct scene *scene, uint64_t count)
 {
     for (int i = 0; i < 4000 && rig_counts(&scene->rig, 1).errors_publish < count; i++) rig_run_ms(&scene->rig, 5);
     return rig_counts(&scene->rig, 1).errors_publish == count && rig_until_state(&scene->rig, RUN_RUNNING);
 }
-/* Of two that are too large so many are seen to be. */
+/* Sends two oversized outputs and expects the client to count `detected` of them as publish errors. */
 static void check_too_large(const char *settings, const char *version, uint64_t seen)
 {
     struct scene scene;
@@ -402,14 +415,16 @@ static void check_too_large(const char *settings, const char *version, uint64_t 
     free((void *)(uintptr_t)small.data);
     scene_close(&scene);
 }
-TEST_EACH_CLIENT(an_output_above_the_brokers_packet_size_is_given_up_and_counted)
+TEST_EACH_CLIENT(output_above_the_packet_size_limit_is_discarded_and_counted)
 {
     check_too_large("max_packet_size 2000\n", "5", 2);
-    check_too_large("max_packet_size 2000\n", "3.1.1", 2);              /* it only hangs up */
+    check_too_large("max_packet_size 2000\n", "3.1.1", 2); /* The broker disconnects without a reason code. */
     check_too_large("message_size_limit 2000\n", "5", 2);
-    check_too_large("message_size_limit 2000\n", "3.1.1", 0);           /* acknowledged, and thrown away by the broker */
+    /* The broker acknowledges the output and silently drops it. */
+    check_too_large("message_size_limit 2000\n", "3.1.1", 0);
 }
-/* Its input comes again with each connection, and so does all that is behind it. */
+/* Sends an oversized output to the source broker. On each reconnect, the broker redelivers the offending input and all
+ * later inputs. */
 static void check_too_large_at_home(const char *sink_qos)
 {
     struct scene scene = { 0 };
@@ -435,14 +450,14 @@ static void check_too_large_at_home(const char *sink_qos)
     free((void *)(uintptr_t)large.data);
     scene_close(&scene);
 }
-TEST(an_output_that_its_broker_hangs_up_on_is_given_up_and_its_input_acknowledged)
+TEST(output_that_causes_disconnects_is_discarded_and_its_input_acknowledged)
 {
     rig_client = "native";
     check_too_large_at_home("1");
     check_too_large_at_home("0");
 }
-/* The source's broker keeps no retained messages and takes QoS 0 only; what it has it gets. */
-TEST_EACH_CLIENT(outputs_go_without_what_the_broker_says_it_does_not_have)
+/* The sink broker supports neither retained messages nor QoS 1. The outputs must still be delivered. */
+TEST_EACH_CLIENT(outputs_are_downgraded_to_the_features_of_the_broker)
 {
     struct scene scene = { 0 };
     struct peer_message message;
@@ -457,8 +472,9 @@ TEST_EACH_CLIENT(outputs_go_without_what_the_broker_says_it_does_not_have)
     CHECK_INT(rig_counts(&scene.rig, 3).errors_publish, 0);
     scene_close(&scene);
 }
-/* A broker of 3.1.1 without retained messages hangs up on the one output that asks for it. Nothing else is given up for that, whatever its size. */
-TEST_EACH_CLIENT(of_two_streams_only_the_outputs_that_the_broker_hangs_up_on_are_given_up)
+/* With MQTT 3.1.1, a broker that does not support retained messages disconnects when it receives one. No other output
+ * may be discarded as a result, regardless of its size. */
+TEST_EACH_CLIENT(discarding_an_output_does_not_affect_other_streams)
 {
     struct scene scene = { 0 };
     struct peer_message message;
@@ -474,16 +490,19 @@ TEST_EACH_CLIENT(of_two_streams_only_the_outputs_that_the_broker_hangs_up_on_are
     CHECK(peer_publish(&scene.in, "in/bad", "{}") && peer_publish_bytes(&scene.in, "in/good", large) && peer_publish(&scene.in, "in/good", "{}"));
     CHECK(until_given_up(&scene, 1));
     CHECK(peer_receive(&scene.out, &message, TEST_PATIENCE_MS) && message.payload.length == 3000);
-    while (message.payload.length == 3000) CHECK(peer_receive(&scene.out, &message, TEST_PATIENCE_MS));      /* a cut may repeat it */
+    /* A disconnect may duplicate the large output. */
+    while (message.payload.length == 3000) CHECK(peer_receive(&scene.out, &message, TEST_PATIENCE_MS));
     CHECK_INT(message.payload.length, 2);
     struct host_counts counts = rig_counts(&scene.rig, 3);
     CHECK_INT(counts.errors_publish, 1);
-    CHECK(counts.outputs_refused == 1 && counts.lost == 1);      /* no letter has it */
+    /* The output counts as lost because there is no dead letter topic. */
+    CHECK(counts.outputs_refused == 1 && counts.lost == 1);
     free((void *)(uintptr_t)large.data);
     scene_close(&scene);
 }
-/* One topic is refused; the letter says why, and comes before the input is done with. */
-TEST_EACH_CLIENT(a_refused_output_becomes_a_dead_letter_with_its_cause)
+/* The sink broker's ACL denies the output topic. The dead letter contains the cause and is published before the input
+ * is complete. */
+TEST_EACH_CLIENT(refused_output_becomes_a_dead_letter_with_its_cause)
 {
     struct scene scene = { 0 };
     struct peer dead;
@@ -517,8 +536,9 @@ static bool waits(struct rig *rig, void *arg)
     (void)arg;
     return rig->state == RUN_STARTING;
 }
-/* The broker keeps the last output of each topic over its restarts: that is what has arrived. */
-TEST_EACH_CLIENT(a_broker_that_says_no_limit_and_ends_again_and_again_loses_no_output)
+/* Each output is retained on its own topic and survives restarts, so the retained messages show which outputs were
+ * delivered. */
+TEST_EACH_CLIENT(repeated_broker_restarts_discard_no_outputs)
 {
     struct scene scene;
     scene_open(&scene, "");
@@ -534,14 +554,14 @@ TEST_EACH_CLIENT(a_broker_that_says_no_limit_and_ends_again_and_again_loses_no_o
         CHECK(rig_until_state(&scene.rig, RUN_RUNNING));
     }
     CHECK_INT(rig_counts(&scene.rig, 800).errors_publish, 0);
-    peer_close(&scene.out);              /* the next one gets what has arrived, and what is still on its way */
+    peer_close(&scene.out); /* A new subscriber receives both the retained outputs and those still in flight. */
     CHECK(peer_connect(&scene.out, &scene.sink, "t-out") && peer_subscribe(&scene.out, "all/#"));
     collect(&scene, 800);
     CHECK_INT(missing(&scene, 800), 0);
     scene_close(&scene);
 }
-/* Both ends of the retained message are the pipeline's own: it subscribes to what it publishes. */
-TEST_EACH_CLIENT(a_retained_message_does_not_come_again_to_the_next_owner_of_a_session)
+/* The pipeline publishes the retained message itself and also subscribes to its topic. */
+TEST_EACH_CLIENT(retained_message_is_not_redelivered_to_the_next_owner)
 {
     struct scene scene;
     scene_open(&scene, NULL);
@@ -557,7 +577,7 @@ TEST_EACH_CLIENT(a_retained_message_does_not_come_again_to_the_next_owner_of_a_s
     CHECK(scene.seen[0] == 1 && scene.seen[1] == 1);
     scene_close(&scene);
 }
-TEST_EACH_CLIENT(a_topic_of_a_hundred_levels_is_as_good_as_any)
+TEST_EACH_CLIENT(topic_with_a_hundred_levels_is_supported)
 {
     struct broker broker;
     struct rig rig;
@@ -580,7 +600,7 @@ TEST_EACH_CLIENT(a_topic_of_a_hundred_levels_is_as_good_as_any)
     broker_end(&broker);
 }
 /* With MQTT 5 a broker sends a message once for each subscription that matches. */
-TEST_EACH_CLIENT(filters_inside_one_another_bring_a_message_once)
+TEST_EACH_CLIENT(nested_filters_deliver_a_message_once)
 {
     struct scene scene;
     scene_open(&scene, NULL);
@@ -592,7 +612,7 @@ TEST_EACH_CLIENT(filters_inside_one_another_bring_a_message_once)
     CHECK_INT(repeated(&scene), 0);
     scene_close(&scene);
 }
-TEST_EACH_CLIENT(two_connectors_of_one_broker_both_have_what_both_subscribe_to)
+TEST_EACH_CLIENT(two_connectors_to_one_broker_each_receive_the_message)
 {
     struct scene scene;
     scene_open(&scene, NULL);

@@ -1,5 +1,6 @@
-/* A topic that the broker's ACL forbids, on real brokers. With MQTT 5 mosquitto says so; with 3.1.1 it acknowledges what it throws away;
- * and with max_queued_messages 0 it hangs up right behind either, with the acknowledgement of the input unread. */
+/* Tests outputs to a topic that Mosquitto's ACL denies. With MQTT 5, Mosquitto returns a reason code. With MQTT 3.1.1,
+ * it acknowledges and drops the output. With max_queued_messages 0, it also disconnects right after responding, without
+ * reading the acknowledgement of the input. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -12,12 +13,13 @@
 
 struct kind {
     const char *version, *settings;
-    bool is_elsewhere;                   /* the outputs go to another broker than the inputs come from */
+    bool is_elsewhere; /* If true, inputs and outputs use different brokers. */
     uint32_t letters;
 };
 struct scene {
-    struct broker strict, other;         /* the one that forbids; the one of the inputs if is_elsewhere */
-    const struct broker *home;           /* of the inputs */
+    /* `strict` enforces the ACL. `other` provides the inputs if has_separate_sink is set. */
+    struct broker strict, other;
+    const struct broker *home; /* The broker that provides the inputs. */
     struct rig rig;
     struct peer in, out, dead;
     bool seen[GOOD_COUNT];
@@ -54,7 +56,8 @@ static bool runs(struct scene *scene, const struct kind *kind, const char *id, c
     scene->rig.state = RUN_STARTING;
     return rig_start(&scene->rig, &start) == 0 && rig_until_state(&scene->rig, RUN_RUNNING);
 }
-/* Beside another pipeline on the same brokers: a connection that ends while others live on looks like a theft. */
+/* Starts the pipeline and a second one on the same brokers. The second pipeline stays connected, so a disconnect of the
+ * first could be mistaken for a session takeover. */
 static bool both_run(struct scene *scene, const struct kind *kind)
 {
     const char *to = kind->is_elsewhere ? "sink" : "mq";
@@ -78,7 +81,7 @@ static unsigned count_good(struct scene *scene)
     struct peer_message message;
     unsigned count = 0;
     for (int i = 0; i < 4000 && count < GOOD_COUNT; i++) {
-        rig_run_ms(&scene->rig, 5);                      /* it allows new connections */
+        rig_run_ms(&scene->rig, 5); /* Run the control loop, which must allow each reconnect. */
         while (peer_receive(&scene->out, &message, 1)) {
             unsigned n = (unsigned)strtoul(message.payload.data + 5, NULL, 10);
             if (n >= GOOD_COUNT) return 0;
@@ -91,7 +94,7 @@ static unsigned count_good(struct scene *scene)
 static void check_letters(struct scene *scene, const struct kind *kind)
 {
     struct peer_message message;
-    const char *cause = strcmp(kind->version, "5") == 0 ? "\"cause\":\"not authorized\"" : "\"cause\":\"the broker hangs up on it";
+    const char *cause = strcmp(kind->version, "5") == 0 ? "\"cause\":\"not authorized\"" : "\"cause\":\"the broker disconnects on this output";
     for (uint32_t i = 0; i < kind->letters; i++) {
         CHECK(peer_receive(&scene->dead, &message, TEST_PATIENCE_MS));
         CHECK(memmem(message.payload.data, message.payload.length, "\"topic\":\"forbidden\"", 19) != NULL);
@@ -114,17 +117,18 @@ static void check(const struct kind *kind)
     CHECK_INT(rig_metric(&scene.rig, takeovers), 0);
     scene_close(&scene);
 }
-TEST_EACH_CLIENT(a_forbidden_output_stops_no_other_and_is_told_where_the_broker_tells)
+TEST_EACH_CLIENT(forbidden_output_is_reported_if_possible_and_blocks_no_others)
 {
     check(&(struct kind){ "5", "", false, 1 });
     check(&(struct kind){ "5", "", true, 1 });
     check(&(struct kind){ "3.1.1", "", false, 0 });
     check(&(struct kind){ "3.1.1", "", true, 0 });
 }
-TEST_EACH_CLIENT(a_broker_that_hangs_up_behind_its_refusal_stops_no_other_output)
+TEST_EACH_CLIENT(disconnect_after_a_refusal_blocks_no_other_outputs)
 {
     static const char hangs_up[] = "max_queued_messages 0\nmax_inflight_messages 0\n";
-    bool comes_again = strcmp(rig_client, "native") == 0;                /* paho has acknowledged the input, and the broker the output */
+    /* With Paho, the input and the output are both acknowledged before the disconnect, so nothing is resent. */
+    bool comes_again = strcmp(rig_client, "native") == 0;
     check(&(struct kind){ "5", hangs_up, false, 1 });
     check(&(struct kind){ "5", hangs_up, true, 1 });
     check(&(struct kind){ "3.1.1", hangs_up, false, comes_again });

@@ -1,4 +1,5 @@
-/* Brokers that break the protocol, on purpose or by age: the pipeline says so, tries again, stops when told, and never crashes. */
+/* Tests the client against malicious, outdated and unresponsive brokers. The pipeline must report the error, retry,
+ * stop on request and never crash. */
 #include <arpa/inet.h>
 #include <stdio.h>
 #include <string.h>
@@ -30,33 +31,34 @@ static bool has_visitors(struct rig *rig, void *arg)
 
 #define BYTES(...) { (const uint8_t[]){ __VA_ARGS__ }, sizeof((const uint8_t[]){ __VA_ARGS__ }) }
 static const struct { enum script_kind kind; struct bytes bytes; } hostile[] = {
-    { SCRIPT_BYTES, BYTES(0x20, 3, 0, 0, 5) },                                          /* properties that are not there */
-    { SCRIPT_BYTES, BYTES(0x20, 6, 0, 0, 3, 0x21, 0, 0) },                              /* receive maximum 0 */
-    { SCRIPT_BYTES, BYTES(0x20, 0xff, 0xff, 0xff, 0xff, 1) },                           /* a length of five bytes */
+    { SCRIPT_BYTES, BYTES(0x20, 3, 0, 0, 5) }, /* CONNACK with truncated properties. */
+    { SCRIPT_BYTES, BYTES(0x20, 6, 0, 0, 3, 0x21, 0, 0) }, /* CONNACK with a Receive Maximum of 0. */
+    { SCRIPT_BYTES, BYTES(0x20, 0xff, 0xff, 0xff, 0xff, 1) }, /* Remaining Length encoded in five bytes. */
     { SCRIPT_BYTES, BYTES(0x00, 0) },
-    { SCRIPT_BYTES, BYTES(0x30, 5, 0, 1, 'a', 0, 'x') },                                /* PUBLISH before CONNACK */
+    { SCRIPT_BYTES, BYTES(0x30, 5, 0, 1, 'a', 0, 'x') }, /* PUBLISH before CONNACK. */
     { SCRIPT_BYTES, BYTES('H', 'T', 'T', 'P', '/', '1', '.', '1', ' ', '4', '0', '0') },
-    { SCRIPT_BYTES_AFTER_CONNACK, BYTES(0x20, 3, 0, 0, 0) },                            /* a second CONNACK */
+    { SCRIPT_BYTES_AFTER_CONNACK, BYTES(0x20, 3, 0, 0, 0) }, /* A second CONNACK. */
     { SCRIPT_BYTES_AFTER_CONNACK, BYTES(0x90, 4, 0xff, 0xff, 0, 1, 0x90, 4, 0xff, 0xff, 0, 1) },
-    { SCRIPT_BYTES_AFTER_CONNACK, BYTES(0x90, 5, 0xff, 0xff, 0, 1, 1) },                /* more answers than questions */
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x40, 2, 0, 1) },                                /* PUBACK of nothing */
+    /* SUBACK with more reason codes than filters. */
+    { SCRIPT_BYTES_AFTER_CONNACK, BYTES(0x90, 5, 0xff, 0xff, 0, 1, 1) },
+    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x40, 2, 0, 1) }, /* PUBACK for an unknown packet id. */
     { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x40, 2, 0, 0) },
     { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x40, 2, 0xff, 0xff) },
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x36, 6, 0, 1, 'a', 0, 1, 0) },                  /* QoS 3 */
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x32, 6, 0, 1, 'a', 0, 0, 0) },                  /* packet id 0 */
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 4, 0xff, 0xff, 'a', 0) },                  /* a topic longer than its packet */
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 5, 0, 2, 0xc3, 0x28, 0) },                 /* a topic that is not UTF-8 */
+    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x36, 6, 0, 1, 'a', 0, 1, 0) }, /* PUBLISH with QoS 3. */
+    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x32, 6, 0, 1, 'a', 0, 0, 0) }, /* PUBLISH with packet id 0. */
+    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 4, 0xff, 0xff, 'a', 0) }, /* The topic length exceeds the packet size. */
+    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 5, 0, 2, 0xc3, 0x28, 0) }, /* The topic is not valid UTF-8. */
     { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 4, 0, 1, 0, 0) },
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 3, 0, 0, 0) },                             /* an alias, which nobody allowed */
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x50, 2, 0, 1) },                                /* PUBREC of nothing */
+    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 3, 0, 0, 0) }, /* Empty topic, although topic aliases are disabled. */
+    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x50, 2, 0, 1) }, /* PUBREC for an unknown packet id. */
     { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x50, 2, 4, 0) },
     { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x62, 2, 0, 0) },
     { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x70, 1, 4) },
     { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0xf0, 0) },
     { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x10, 0) },
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0xe0, 1, 0x8e) },                                /* "taken over" */
+    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0xe0, 1, 0x8e) }, /* DISCONNECT with the reason "Session taken over". */
 };
-TEST(whatever_a_broker_breaks_the_pipeline_says_so_and_stops_when_told)
+TEST(protocol_violations_are_reported_and_the_pipeline_can_be_stopped)
 {
     struct script_broker script;
     struct rig rig;
@@ -67,14 +69,14 @@ TEST(whatever_a_broker_breaks_the_pipeline_says_so_and_stops_when_told)
         uint64_t epoch = i + 1;
         script_broker_set(&script, hostile[i].kind, hostile[i].bytes, false);
         CHECK_INT(start(&rig, &script, epoch), 0);
-        if (!rig_until(&rig, has_complained, &epoch)) test_fail(__FILE__, __LINE__, "script %u: no complaint", (unsigned)i);
+        if (!rig_until(&rig, has_complained, &epoch)) test_fail(__FILE__, __LINE__, "script %u: no error was reported", (unsigned)i);
         CHECK(host_stop(rig.host, "p1", epoch, false));
         CHECK(rig_until_state(&rig, RUN_STOPPED));
     }
     rig_close(&rig);
     script_broker_close(&script);
 }
-TEST(random_bytes_at_any_moment_crash_nothing)
+TEST(random_bytes_do_not_crash_the_client)
 {
     static const uint8_t publish[] = { 0x32, 12, 0, 2, 'i', 'n', 0, 1, 0, '{', '}', ' ', ' ', ' ' };
     struct script_broker script;
@@ -97,7 +99,7 @@ TEST(random_bytes_at_any_moment_crash_nothing)
     rig_close(&rig);
     script_broker_close(&script);
 }
-TEST(a_broken_broker_is_tried_again_with_pauses_and_used_once_it_is_sound)
+TEST(faulty_broker_is_retried_with_backoff_until_it_recovers)
 {
     struct script_broker script;
     struct rig rig;
@@ -113,9 +115,10 @@ TEST(a_broken_broker_is_tried_again_with_pauses_and_used_once_it_is_sound)
     rig_close(&rig);
     script_broker_close(&script);
 }
-/* An input whose output the broker has not acknowledged when it dies. */
+/* A QoS 1 input with packet id 1. The scripted broker never acknowledges the resulting output. */
 static const uint8_t input_1[] = { 0x32, 9, 0, 2, 'i', 'n', 0, 1, 0, '{', '}' };
-static const uint8_t resumed[] = { 0x20, 3, 1, 0, 0, 0x3a, 9, 0, 2, 'i', 'n', 0, 1, 0, '{', '}' };     /* CONNACK; the input again */
+/* A CONNACK with Session Present, followed by the redelivery of input_1. */
+static const uint8_t resumed[] = { 0x20, 3, 1, 0, 0, 0x3a, 9, 0, 2, 'i', 'n', 0, 1, 0, '{', '}' };
 #define RESUMED_CONNACK_BYTES 5u
 
 struct published {
@@ -132,7 +135,7 @@ static bool until_published(struct rig *rig, const struct script_broker *script,
 {
     return rig_until(rig, has_published, &(struct published){ script, count }) && atomic_load(&script->publications) == count;
 }
-TEST(an_output_is_repeated_if_its_input_does_not_come_again_and_only_then)
+TEST(output_is_resent_only_if_its_input_is_not_redelivered)
 {
     for (int comes_again = 0; comes_again <= 1; comes_again++) {
         struct script_broker script;
@@ -157,8 +160,8 @@ static bool has_settled(struct rig *rig, void *arg)
     (void)arg;
     return rig_metric(rig, "perun_pipeline_mqtt_inflight_messages{group=\"grp\",pipeline=\"px\",connector=\"mq\"}") == 0;
 }
-/* A PUBREL would leave RabbitMQ mute. */
-TEST(a_broker_without_qos_2_gets_qos_1_also_if_it_does_not_say_so)
+/* RabbitMQ stops responding after it receives a PUBREL. */
+TEST(qos2_is_downgraded_even_if_the_broker_does_not_announce_its_limit)
 {
     static const uint8_t input_311[] = { 0x32, 8, 0, 2, 'i', 'n', 0, 1, '{', '}' };
     for (int is_said = 0; is_said <= 1; is_said++) {
@@ -189,7 +192,7 @@ static bool is_not_shared(struct rig *rig, void *arg)
     (void)arg;
     return strstr(rig->error, "subscription refused: shared subscriptions not supported") != NULL;
 }
-TEST(a_shared_subscription_that_its_broker_takes_for_a_topic_is_an_error)
+TEST(unsupported_shared_subscription_is_an_error)
 {
     struct script_broker script;
     struct rig rig;
@@ -204,7 +207,7 @@ TEST(a_shared_subscription_that_its_broker_takes_for_a_topic_is_an_error)
     rig_close(&rig);
     script_broker_close(&script);
 }
-/* More inputs at once than CONNECT allowed, as some brokers send after a reconnect. */
+/* After a reconnect, some brokers send more inputs than the client's Receive Maximum allows. */
 #define FLOOD 200u
 #define ALLOWED 20u
 static bool has_taken(struct rig *rig, void *count)
@@ -215,7 +218,7 @@ static bool until_taken(struct rig *rig, uint64_t count)
 {
     return rig_until(rig, has_taken, &count) && host_totals(rig->host).events_in == count;
 }
-TEST(more_inputs_than_the_receive_maximum_are_taken_and_counted)
+TEST(inputs_beyond_the_receive_maximum_are_processed_and_counted)
 {
     struct script_broker script;
     struct rig rig;
@@ -223,7 +226,7 @@ TEST(more_inputs_than_the_receive_maximum_are_taken_and_counted)
     rig_client = "native";
     for (uint32_t i = 0; i < FLOOD; i++) {
         memcpy(flood + i * sizeof input_1, input_1, sizeof input_1);
-        flood[i * sizeof input_1 + 7] = (uint8_t)(i + 1);            /* the packet id */
+        flood[i * sizeof input_1 + 7] = (uint8_t)(i + 1); /* Set the packet id. */
     }
     script_broker_open(&script);
     script_broker_set(&script, SCRIPT_BYTES_AFTER_SUBACK, bytes_of(flood, sizeof flood), false);
@@ -236,21 +239,22 @@ TEST(more_inputs_than_the_receive_maximum_are_taken_and_counted)
     CHECK_INT(counts.events_in, FLOOD);
     CHECK_INT(counts.events_out, FLOOD);
     double exceeded = rig_metric(&rig, "perun_pipeline_mqtt_window_exceeded_total{group=\"grp\",pipeline=\"px\",connector=\"mq\"}");
-    CHECK(exceeded > 0 && exceeded <= FLOOD - ALLOWED);              /* all of these, if they are read in one go */
+    /* The count reaches its maximum if all inputs arrive in one read. */
+    CHECK(exceeded > 0 && exceeded <= FLOOD - ALLOWED);
     rig_close(&rig);
     script_broker_close(&script);
 }
 static bool is_silent(struct rig *rig, void *arg)
 {
     (void)arg;
-    return strstr(rig->error, "no answer") != NULL;
+    return strstr(rig->error, "no response") != NULL;
 }
 static bool runs_as_2(struct rig *rig, void *arg)
 {
     (void)arg;
     return rig->epoch == 2 && rig->state == RUN_RUNNING;
 }
-TEST(a_broker_that_falls_silent_is_given_up_and_asked_again)
+TEST(unresponsive_broker_causes_a_timeout_and_a_reconnect)
 {
     struct script_broker script;
     struct rig rig;
@@ -262,13 +266,13 @@ TEST(a_broker_that_falls_silent_is_given_up_and_asked_again)
     struct rig_start idle = { .epoch = 1, .source = PASS, .broker = &broker, .answer_ms = "300" };
     CHECK_INT(rig_start(&rig, &idle), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
-    CHECK(rig_until(&rig, is_silent, NULL));                         /* to a ping: nothing else was said */
+    CHECK(rig_until(&rig, is_silent, NULL)); /* The connection is idle, so a ping times out. */
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     struct rig_start busy = { .epoch = 2, .source = PASS, .broker = &broker, .answer_ms = "300" };
     CHECK_INT(rig_start(&rig, &busy), 0);
     CHECK(rig_until(&rig, runs_as_2, NULL));
     rig.error[0] = '\0';
-    CHECK(rig_inject(&rig, "p1", "Reading", "{}"));                  /* a publication that is not acknowledged */
+    CHECK(rig_inject(&rig, "p1", "Reading", "{}")); /* This time, the acknowledgement of a publication times out. */
     CHECK(rig_until(&rig, is_silent, NULL));
     rig_close(&rig);
     script_broker_close(&script);
@@ -279,10 +283,11 @@ static bool has_pinged_often(struct rig *rig, void *arg)
     (void)rig;
     return atomic_load(&script->pings) >= 4;
 }
-/* A broker ends the connection of a client that it does not hear, and does not ask how long that client would wait itself. */
-TEST(pings_go_on_however_long_an_answer_may_take)
+/* The broker enforces the keepalive interval regardless of the client's response timeout. */
+TEST(keepalive_pings_continue_with_a_long_response_timeout)
 {
-    static const enum script_kind kinds[] = { SCRIPT_BYTES_AFTER_CONNACK, SCRIPT_MUTE };       /* answered; owed */
+    /* The first broker responds to pings, and the second does not. */
+    static const enum script_kind kinds[] = { SCRIPT_BYTES_AFTER_CONNACK, SCRIPT_MUTE };
     for (size_t i = 0; i < ARRAY_COUNT(kinds); i++) {
         struct script_broker script;
         struct rig rig;
@@ -310,7 +315,7 @@ static bool is_deaf(struct rig *rig, void *arg)
     (void)rig;
     return !atomic_load(&script->is_going_deaf);
 }
-TEST(a_host_that_acknowledges_no_packet_is_given_up_before_the_broker_owes_an_answer)
+TEST(dead_host_is_detected_before_the_response_timeout)
 {
     struct script_broker script;
     struct rig rig;
@@ -325,7 +330,8 @@ TEST(a_host_that_acknowledges_no_packet_is_given_up_before_the_broker_owes_an_an
     CHECK(rig_until(&rig, is_deaf, &script));
     CHECK(rig_inject(&rig, "p1", "Reading", "{}"));
     CHECK(rig_until(&rig, has_timed_out, NULL));
-    atomic_store(&script.is_hanging_up, true);           /* it serves one at a time */
+    /* Close the old connection, because the scripted broker serves only one at a time. */
+    atomic_store(&script.is_hanging_up, true);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     rig_close(&rig);
     script_broker_close(&script);
@@ -334,14 +340,14 @@ static bool is_silent_for_p2(struct rig *rig, void *arg)
 {
     struct host_view view;
     (void)arg;
-    return host_get(rig->host, "p2", &view) && view.error != NULL && strstr(view.error, "no answer") != NULL;
+    return host_get(rig->host, "p2", &view) && view.error != NULL && strstr(view.error, "no response") != NULL;
 }
 static bool both_run(struct rig *rig, void *arg)
 {
     (void)arg;
     return host_running_count(rig->host) == 2;
 }
-TEST(one_connection_that_hears_nothing_makes_the_others_ask)
+TEST(timeout_on_one_connection_triggers_checks_on_the_others)
 {
     struct broker broker;
     struct rig rig;
@@ -349,7 +355,8 @@ TEST(one_connection_that_hears_nothing_makes_the_others_ask)
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
     struct rig_start impatient = { .id = "p1", .epoch = 1, .source = PASS, .broker = &broker, .answer_ms = "300", .keepalive = "1" };
-    struct rig_start patient = { .id = "p2", .epoch = 1, .source = PASS, .broker = &broker, .answer_ms = "60000" };     /* alone it asks after half a minute */
+    /* On its own, this connection would not send a ping for 30 s. */
+    struct rig_start patient = { .id = "p2", .epoch = 1, .source = PASS, .broker = &broker, .answer_ms = "60000" };
     CHECK(rig_start(&rig, &impatient) == 0 && rig_start(&rig, &patient) == 0);
     CHECK(rig_until(&rig, both_run, NULL));
     broker_freeze(&broker, true);
@@ -369,11 +376,12 @@ static bool is_slow(struct rig *rig, void *arg)
     (void)arg;
     return rig->error[0] != '\0';
 }
-TEST(an_attempt_that_nobody_answers_says_so_before_it_ends)
+TEST(slow_connect_is_reported_before_it_times_out)
 {
     struct sockaddr_in address = { .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK) };
     socklen_t length = sizeof address;
-    int listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);       /* the kernel accepts, and nobody ever speaks */
+    /* The kernel completes the TCP handshake, but the socket never responds. */
+    int listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     struct rig rig;
     rig_client = "native";
     INVARIANT(bind(listener, (struct sockaddr *)&address, sizeof address) == 0 && listen(listener, 16) == 0);
@@ -383,7 +391,7 @@ TEST(an_attempt_that_nobody_answers_says_so_before_it_ends)
     struct rig_start start = { .epoch = 1, .source = PASS, .broker = &broker, .answer_ms = "60000" };
     CHECK_INT(rig_start(&rig, &start), 0);
     CHECK(rig_until(&rig, is_slow, NULL));
-    CHECK(rig.state == RUN_STARTING && strstr(rig.error, "no answer") != NULL);
+    CHECK(rig.state == RUN_STARTING && strstr(rig.error, "no response") != NULL);
     rig_close(&rig);
     (void)close(listener);
 }
@@ -392,7 +400,7 @@ static bool runs_or_complains(struct rig *rig, void *arg)
     (void)arg;
     return rig->error[0] != '\0' || rig->state == RUN_RUNNING;
 }
-TEST(a_broker_that_sends_a_backlog_before_its_answer_is_not_slow)
+TEST(backlog_before_suback_is_not_reported_as_slow)
 {
     struct script_broker script;
     struct rig rig;
@@ -407,14 +415,15 @@ TEST(a_broker_that_sends_a_backlog_before_its_answer_is_not_slow)
     rig_close(&rig);
     script_broker_close(&script);
 }
-TEST(who_must_reach_its_broker_is_prepared_only_if_it_does)
+TEST(preflight_succeeds_only_if_the_broker_is_reachable)
 {
     struct broker broker;
     struct rig rig;
     rig_client = "native";
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_UP);
-    struct rig_start start = { .epoch = 1, .source = PASS, .is_held = true, .must_reach = true };       /* nobody listens there */
+    /* Without .broker, the rig uses a closed port. */
+    struct rig_start start = { .epoch = 1, .source = PASS, .is_held = true, .must_reach = true };
     CHECK_INT(rig_start(&rig, &start), 0);
     CHECK(rig_until(&rig, is_refused, NULL));
     start.epoch = 2;
@@ -426,7 +435,7 @@ TEST(who_must_reach_its_broker_is_prepared_only_if_it_does)
     rig_close(&rig);
     broker_end(&broker);
 }
-TEST(who_must_reach_its_broker_is_prepared_as_soon_as_it_returns)
+TEST(preflight_succeeds_when_the_broker_recovers)
 {
     struct broker broker;
     struct rig rig;
@@ -442,10 +451,11 @@ TEST(who_must_reach_its_broker_is_prepared_as_soon_as_it_returns)
     rig_close(&rig);
     broker_end(&broker);
 }
-TEST_EACH_CLIENT(a_broker_that_knows_only_3_1_1_is_spoken_to_in_it)
+TEST_EACH_CLIENT(client_falls_back_to_mqtt_3_1_1)
 {
     static const enum script_kind kinds[] = { SCRIPT_ONLY_311, SCRIPT_ONLY_311_HANGS_UP };
-    size_t count = strcmp(rig_client, "native") == 0 ? ARRAY_COUNT(kinds) : 1;       /* paho takes only a refusal as one */
+    /* Paho falls back only after an explicit refusal. */
+    size_t count = strcmp(rig_client, "native") == 0 ? ARRAY_COUNT(kinds) : 1;
     for (size_t i = 0; i < count; i++) {
         struct script_broker script;
         struct rig rig;

@@ -1,4 +1,4 @@
-/* What the parameters of an mqtt connector mean, and which contradict each other. */
+/* Tests the defaults and validation of MQTT connector parameters. */
 #include "worker/mqtt/options.h"
 
 #include "tests/unit/test.h"
@@ -13,7 +13,7 @@ static int read_options(struct mqtt_options *out, const char *const *pairs, stru
     return rc;
 }
 #define OPTIONS(...) (const char *const[]) { __VA_ARGS__, NULL }
-TEST(mqtt_options_have_the_defaults_of_the_contract)
+TEST(mqtt_options_have_the_documented_defaults)
 {
     struct mqtt_options o;
     struct text_builder why = { 0 };
@@ -51,7 +51,7 @@ TEST(mqtt_options_have_the_defaults_of_the_contract)
     mqtt_options_free(&o);
     text_builder_free(&why);
 }
-TEST(who_names_a_certificate_file_or_a_url_of_tls_never_sends_in_clear)
+TEST(certificate_file_or_tls_url_requires_tls)
 {
     static const char *const files[] = { "ca_file", "ca", "cert_file", "key_file" };
     static const char *const no[] = { "false", "FALSE", "no", "0" };
@@ -62,15 +62,15 @@ TEST(who_names_a_certificate_file_or_a_url_of_tls_never_sends_in_clear)
         CHECK(o.is_tls && o.port == 8883);
         mqtt_options_free(&o);
         CHECK_INT(read_options(&o, OPTIONS("host", "b1", files[i], "/x.pem", "tls", no[i]), &why), ERR_INVALID);
-        CHECK_STR(text_builder_cstr(&why), "parameter tls must be true or left out: a certificate file asks for TLS");
+        CHECK_STR(text_builder_cstr(&why), "parameter tls must be true or omitted when a certificate file is set");
         text_builder_clear(&why);
         CHECK_INT(read_options(&o, OPTIONS("url", "mqtts://b1", "tls", no[i]), &why), ERR_INVALID);
-        CHECK_STR(text_builder_cstr(&why), "parameter tls must be true or left out: the URL asks for TLS");
+        CHECK_STR(text_builder_cstr(&why), "parameter tls must be true or omitted when the URL uses TLS");
         text_builder_clear(&why);
     }
     text_builder_free(&why);
 }
-TEST(bad_mqtt_options_are_named)
+TEST(mqtt_option_errors_name_the_parameter)
 {
     static const char *const cases[][3] = {
         { "host", "", "parameter host is missing" },
@@ -80,7 +80,7 @@ TEST(bad_mqtt_options_are_named)
         { "tls", "maybe", "parameter tls must be true or false" },
         { "silence_ms", "600001", "parameter silence_ms must be a number from 0 to 600000" },
         { "answer_ms", "99", "parameter answer_ms must be a number from 100 to 600000" },
-        { "websocket", "mqtt", "parameter websocket must be a path: /mqtt" },
+        { "websocket", "mqtt", "parameter websocket must be a path such as /mqtt" },
         { "keepalive", "70000", "parameter keepalive must be a number from 1 to 65535" },
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {

@@ -1,11 +1,11 @@
-/* When may messages gather before the reader is woken? */
+/* Tests read coalescing, which reduces wake-ups at high message rates. */
 #include "tests/unit/test.h"
 #include "worker/mqtt/pace.h"
 
 #define SECOND_NS UINT64_C(1000000000)
 #define MESSAGE_BYTES 160u
 
-/* Reads of `messages` each, at this rate, for a while; returns when it was over. */
+/* Simulates `rate` messages per second for `for_ns`, with `messages` messages per read. Returns the end time. */
 static uint64_t flow_of_window(struct pace *pace, uint64_t now_ns, uint32_t rate, uint32_t messages, uint64_t for_ns, uint32_t window)
 {
     uint64_t end_ns = now_ns + for_ns;
@@ -16,7 +16,7 @@ static uint64_t flow(struct pace *pace, uint64_t now_ns, uint32_t rate, uint32_t
 {
     return flow_of_window(pace, now_ns, rate, messages, for_ns, UINT32_MAX);
 }
-TEST(below_ten_thousand_a_second_nothing_gathers)
+TEST(no_coalescing_below_ten_thousand_messages_per_second)
 {
     struct pace pace = { 0 };
     for (uint32_t rate = 1; rate < PACE_BEGIN_RATE; rate = rate * 2 + 7) {
@@ -24,27 +24,29 @@ TEST(below_ten_thousand_a_second_nothing_gathers)
         CHECK_INT(pace.gather_bytes, 0);
     }
 }
-TEST(above_it_as_much_gathers_as_comes_in_a_quarter_of_a_millisecond)
+TEST(read_threshold_covers_250_microseconds_of_traffic)
 {
     struct pace pace = { 0 };
     uint64_t now_ns = flow(&pace, SECOND_NS, 20000, 1, SECOND_NS / 10);
     CHECK_INT(pace.gather_bytes, 5 * MESSAGE_BYTES);
-    now_ns = flow(&pace, now_ns, 20000, 5, SECOND_NS / 10);                  /* together now, which must not end it */
+    /* The larger reads that result from coalescing must not turn it off. */
+    now_ns = flow(&pace, now_ns, 20000, 5, SECOND_NS / 10);
     CHECK_INT(pace.gather_bytes, 5 * MESSAGE_BYTES);
     now_ns = flow(&pace, now_ns, 400000, 20, SECOND_NS / 10);
-    CHECK_INT(pace.gather_bytes, 16 * MESSAGE_BYTES);                        /* never more messages */
+    CHECK_INT(pace.gather_bytes, 16 * MESSAGE_BYTES); /* The threshold is capped at 16 messages. */
     now_ns = flow(&pace, now_ns, 9000, 2, SECOND_NS / 10);
-    CHECK_INT(pace.gather_bytes, 360);                                       /* it ends at a lower rate than it begins */
+    /* Coalescing has hysteresis, so it continues slightly below the starting rate. */
+    CHECK_INT(pace.gather_bytes, 360);
     (void)flow(&pace, now_ns, 7500, 2, SECOND_NS / 10);
     CHECK_INT(pace.gather_bytes, 0);
 }
-TEST(who_gets_many_at_a_time_anyway_does_not_wait_for_more)
+TEST(no_coalescing_if_reads_are_already_batched)
 {
     struct pace pace = { 0 };
     (void)flow(&pace, SECOND_NS, 100000, 4, SECOND_NS);
     CHECK_INT(pace.gather_bytes, 0);
 }
-TEST(of_messages_that_the_broker_wants_answered_half_its_window_gathers)
+TEST(read_threshold_is_at_most_half_the_in_flight_window)
 {
     static const struct { uint32_t window, messages; } cases[] = { { 1, 0 }, { 2, 1 }, { 20, 10 }, { 65535, 12 } };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
@@ -53,13 +55,13 @@ TEST(of_messages_that_the_broker_wants_answered_half_its_window_gathers)
         CHECK_INT(pace.gather_bytes / MESSAGE_BYTES, cases[i].messages);
     }
 }
-TEST(bytes_without_messages_do_not_gather)
+TEST(partial_messages_do_not_start_coalescing)
 {
     struct pace pace = { 0 };
     for (uint64_t i = 0; i < 50000; i++) pace_on_read(&pace, SECOND_NS + i * 20000, MESSAGE_BYTES, 0, UINT32_MAX);
     CHECK_INT(pace.gather_bytes, 0);
 }
-TEST(a_flow_that_stops_while_it_gathers_is_read_at_the_second_tick)
+TEST(coalescing_stops_after_an_idle_tick)
 {
     struct pace pace = { 0 };
     uint64_t now_ns = flow(&pace, SECOND_NS, 20000, 1, SECOND_NS / 10);
@@ -68,13 +70,13 @@ TEST(a_flow_that_stops_while_it_gathers_is_read_at_the_second_tick)
     pace_on_tick(&pace, now_ns + 1000000);
     CHECK_INT(pace.gather_bytes, 0);
 }
-/* When it gathers again after `from_ns`, in tenths of a second. */
+/* Returns the time from `from_ns` until coalescing resumes, in tenths of a second. */
 static uint32_t pause_of(struct pace *pace, uint64_t from_ns, uint64_t *now_ns)
 {
     for (*now_ns = from_ns; pace->gather_bytes == 0 && *now_ns < from_ns + 1000 * SECOND_NS;) *now_ns = flow(pace, *now_ns, 20000, 1, 10000000);
     return (uint32_t)((*now_ns - from_ns) / (SECOND_NS / 10));
 }
-TEST(each_time_it_was_wrong_it_waits_twice_as_long_and_forgets_that_when_it_was_right)
+TEST(backoff_doubles_after_each_stall_and_resets_after_success)
 {
     static const uint32_t expected[] = { 1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 512 };
     struct pace pace = { 0 };

@@ -1,4 +1,4 @@
-/* The queue between a library's thread and the data thread. */
+/* Tests the queue from Paho's threads to the data thread. */
 #include <stdlib.h>
 #include <uv.h>
 
@@ -12,7 +12,7 @@ static void push(struct paho_queue *queue, uint64_t number, size_t length)
     memset(at + sizeof number, (int)(number & 0xFF), length);
     paho_queue_push_end(queue);
 }
-TEST(records_leave_in_order_with_their_bytes)
+TEST(records_are_dequeued_intact_and_in_order)
 {
     struct paho_queue queue;
     struct bytes record;
@@ -47,7 +47,7 @@ TEST(a_record_larger_than_a_chunk_fits)
     paho_queue_pop(&queue);
     CHECK(paho_queue_peek(&queue, &record));
     CHECK_INT(record.length, 8);
-    paho_queue_free(&queue);             /* one is left: freed with the queue */
+    paho_queue_free(&queue); /* Freeing the queue also frees the remaining record. */
 }
 
 #define CROSSING 200000u
@@ -55,7 +55,7 @@ static void produce(void *arg)
 {
     for (uint64_t i = 0; i < CROSSING; i++) push(arg, i, (size_t)(i % 64));
 }
-TEST(a_producer_thread_and_a_consumer_thread_agree)
+TEST(queue_works_with_concurrent_producer_and_consumer)
 {
     struct paho_queue queue;
     uv_thread_t producer;

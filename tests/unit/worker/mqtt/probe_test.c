@@ -1,4 +1,4 @@
-/* Who is a broker, and who only takes connections. */
+/* Tests that the probe distinguishes an MQTT broker from a port that merely accepts connections. */
 #include "worker/mqtt/probe.h"
 
 #include <arpa/inet.h>
@@ -11,12 +11,12 @@
 #include "tests/unit/worker/rig/broker.h"
 #include "tests/unit/worker/rig/script_broker.h"
 
-#define PATIENCE_MS 30000u               /* for who answers, however busy the machine is */
-#define BRIEF_MS 300u                    /* for who says nothing at all */
+#define PATIENCE_MS 30000u /* Timeout for probes that expect a response. Long enough for a busy machine. */
+#define BRIEF_MS 300u /* Timeout for probes that expect no response. */
 
 struct asked {
     bool is_answered;
-    char why_not[256];                   /* "": there is a broker */
+    char why_not[256]; /* Empty if the broker is reachable. */
 };
 static void on_answered(void *self, const char *why_not)
 {
@@ -24,7 +24,8 @@ static void on_answered(void *self, const char *why_not)
     asked->is_answered = true;
     (void)snprintf(asked->why_not, sizeof asked->why_not, "%s", why_not == NULL ? "" : why_not);
 }
-/* `more`: another parameter and its value, or NULL. */
+/* Probes `port` and returns the error, or "" on success. `param` and `value` add a connector parameter unless `param`
+ * is NULL. */
 static const char *ask_within(uint32_t patience_ms, uint16_t port, const char *more, const char *value)
 {
     static struct asked asked;
@@ -36,7 +37,8 @@ static const char *ask_within(uint32_t patience_ms, uint16_t port, const char *m
     (void)snprintf(number, sizeof number, "%u", port);
     int rc = connector_params_add(&params, TEXT("host"), TEXT("127.0.0.1"), NULL, &why);
     if (rc == 0) rc = connector_params_add(&params, TEXT("port"), text_of(number), NULL, &why);
-    if (rc == 0) rc = connector_params_add(&params, TEXT("client"), TEXT("paho"), NULL, &why);       /* the only one with a WebSocket */
+    /* Only the Paho client supports WebSocket. */
+    if (rc == 0) rc = connector_params_add(&params, TEXT("client"), TEXT("paho"), NULL, &why);
     if (rc == 0 && more != NULL) rc = connector_params_add(&params, text_of(more), text_of(value), NULL, &why);
     if (rc == 0) rc = mqtt_options_read(&target.broker, &params, &why);
     INVARIANT(rc == 0 && uv_loop_init(&loop) == 0);
@@ -54,7 +56,7 @@ static const char *ask(uint16_t port, const char *more, const char *value)
     return ask_within(PATIENCE_MS, port, more, value);
 }
 
-TEST(a_broker_answers_whatever_it_thinks_of_us)
+TEST(probe_accepts_login_refusals_but_reports_connection_errors)
 {
     struct broker broker, guarded, tls;
     char ca_file[96];
@@ -67,7 +69,7 @@ TEST(a_broker_answers_whatever_it_thinks_of_us)
     CHECK_STR(ask(guarded.port, NULL, NULL), "");
     CHECK_STR(ask(tls.port, "ca_file", ca_file), "");
     CHECK(strstr(ask(tls.port, "tls", "true"), "certificate") != NULL);
-    CHECK(strstr(ask(tls.port, "ca_file", "/nowhere"), "the files for TLS cannot be used") != NULL);
+    CHECK(strstr(ask(tls.port, "ca_file", "/nowhere"), "cannot load the TLS certificate or key files") != NULL);
     CHECK(ask(tls.port, NULL, NULL)[0] != '\0');
     broker_stop(&broker);
     CHECK(strstr(ask(broker.port, NULL, NULL), ": connection refused") != NULL);
@@ -77,7 +79,7 @@ TEST(a_broker_answers_whatever_it_thinks_of_us)
 }
 
 #define BYTES(...) (struct bytes){ (const uint8_t[]){ __VA_ARGS__ }, sizeof((const uint8_t[]){ __VA_ARGS__ }) }
-TEST(who_takes_connections_is_not_always_a_broker)
+TEST(probe_validates_the_connack)
 {
     struct script_broker script;
     script_broker_open(&script);
@@ -90,18 +92,19 @@ TEST(who_takes_connections_is_not_always_a_broker)
     script_broker_set(&script, SCRIPT_BYTES, BYTES('H', 'T', 'T', 'P', '/', '1', '.', '1', ' ', '4', '0', '0'), false);
     CHECK(strstr(ask(script.port, NULL, NULL), ": protocol error") != NULL);
     script_broker_set(&script, SCRIPT_BYTES, BYTES(0x20), false);
-    CHECK(strstr(ask_within(BRIEF_MS, script.port, NULL, NULL), ": no answer") != NULL);
+    CHECK(strstr(ask_within(BRIEF_MS, script.port, NULL, NULL), ": no response") != NULL);
     script_broker_close(&script);
 }
 
-TEST(behind_a_port_that_only_listens_is_no_broker)
+TEST(probe_fails_if_the_port_only_listens)
 {
     struct sockaddr_in address = { .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK) };
     socklen_t length = sizeof address;
     int listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     INVARIANT(bind(listener, (struct sockaddr *)&address, sizeof address) == 0 && listen(listener, 16) == 0);
     INVARIANT(getsockname(listener, (struct sockaddr *)&address, &length) == 0);
-    CHECK(strstr(ask_within(BRIEF_MS, ntohs(address.sin_port), NULL, NULL), ": no answer") != NULL);
-    CHECK_STR(ask(ntohs(address.sin_port), "websocket", "/mqtt"), "");             /* that somebody listens is all that is asked there */
+    CHECK(strstr(ask_within(BRIEF_MS, ntohs(address.sin_port), NULL, NULL), ": no response") != NULL);
+    /* For WebSocket, the probe checks only that the port accepts connections. */
+    CHECK_STR(ask(ntohs(address.sin_port), "websocket", "/mqtt"), "");
     (void)close(listener);
 }

@@ -1,4 +1,4 @@
-/* TLS to a real broker: who it is gets checked, and what it asks for is given. */
+/* Tests TLS connections to a real broker, including certificate verification and authentication. */
 #include <stdio.h>
 #include <string.h>
 
@@ -11,7 +11,7 @@ static bool has_error(struct rig *rig, void *arg)
 {
     return strstr(rig->error, arg) != NULL;
 }
-TEST_EACH_CLIENT(over_tls_with_a_password_everything_comes_out_once)
+TEST_EACH_CLIENT(tls_with_a_password_delivers_every_message_once)
 {
     enum { COUNT = 500 };
     struct broker broker;
@@ -39,11 +39,11 @@ TEST_EACH_CLIENT(over_tls_with_a_password_everything_comes_out_once)
     rig_close(&rig);
     broker_end(&broker);
 }
-TEST_EACH_CLIENT(a_broker_whose_certificate_is_not_accepted_gets_nothing)
+TEST_EACH_CLIENT(untrusted_broker_certificate_is_rejected)
 {
     struct broker broker, other;
     struct rig rig;
-    char ca_file[96], error[] = "by an authority that is unknown here";
+    char ca_file[96], error[] = "signed by an unknown certificate authority";
     broker_start_tls(&broker);
     broker_start_tls(&other);
     (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", other.folder);
@@ -54,11 +54,11 @@ TEST_EACH_CLIENT(a_broker_whose_certificate_is_not_accepted_gets_nothing)
     broker_end(&broker);
     broker_end(&other);
 }
-TEST_EACH_CLIENT(a_broker_that_wants_our_certificate_is_not_said_to_have_a_bad_one)
+TEST_EACH_CLIENT(missing_client_certificate_is_reported_as_the_cause)
 {
     struct broker broker;
     struct rig rig;
-    char ca_file[96], error[] = "the peer asks for a certificate";
+    char ca_file[96], error[] = "the peer requires a client certificate";
     broker_start_tls_asking(&broker);
     (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", broker.folder);
     rig_open(&rig, HOST_LINK_STANDALONE);
@@ -67,11 +67,11 @@ TEST_EACH_CLIENT(a_broker_that_wants_our_certificate_is_not_said_to_have_a_bad_o
     rig_close(&rig);
     broker_end(&broker);
 }
-TEST(wrong_passwords_plain_brokers_and_missing_files_are_named)
+TEST(wrong_password_missing_ca_file_and_plaintext_broker_are_reported)
 {
     struct broker broker, plain;
     struct rig rig;
-    char ca_file[96], missing[] = "cannot be used", not_tls[] = "TLS: ";
+    char ca_file[96], missing[] = "cannot load ca_file", not_tls[] = "TLS: ";
     rig_client = "native";
     broker_start_tls(&broker);
     plain = broker;

@@ -1,4 +1,4 @@
-/* Starting mosquitto: a free port, a configuration file, then waiting until its loop answers. */
+/* Implements the Mosquitto fixture and the blocking MQTT client. See broker.h. */
 #include "tests/unit/worker/rig/broker.h"
 
 #include <arpa/inet.h>
@@ -33,7 +33,8 @@ static int connect_to(uint16_t port)
     address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     int one = 1;
-    (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);      /* a packet is two sends */
+    /* Each packet takes two send() calls, which Nagle's algorithm would delay. */
+    (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
     if (connect(fd, (struct sockaddr *)&address, sizeof address) == 0) return fd;
     (void)close(fd);
     return -1;
@@ -52,14 +53,15 @@ static void broker_write_config(const struct broker *broker, const char *setting
 }
 static _Noreturn void broker_give_up(const struct broker *broker, const char *awaited, int status)
 {
-    fprintf(stderr, "the broker on port %u (process %d): waited %u ms in vain %s; ", broker->port, (int)broker->pid, TEST_PATIENCE_MS, awaited);
-    if (status < 0) fprintf(stderr, "it still runs\n");
-    else fprintf(stderr, "it ended with wait status %d\n", status);
+    fprintf(stderr, "broker on port %u (process %d): waited up to %u ms %s; ", broker->port, (int)broker->pid, TEST_PATIENCE_MS, awaited);
+    if (status < 0) fprintf(stderr, "the process is still running\n");
+    else fprintf(stderr, "the process exited with wait status %d\n", status);
     (void)kill(broker->pid, SIGKILL);
     abort();
 }
-/* Whoever listens may still miss a SIGTERM: mosquitto installs its handlers first and then enters its loop, which resets the flag
- * they set. One that has answered a CONNECT, even with a refusal, is in its loop. */
+/* Returns true if the broker responds to CONNECT, even with a refusal. This proves that Mosquitto is in its main loop.
+ * An open port is not enough, because Mosquitto resets its shutdown flag on entering the loop and would miss an earlier
+ * SIGTERM. */
 static bool broker_answers(const struct broker *broker)
 {
     static const uint8_t connect_packet[] = { 0x10, 17, 0, 4, 'M', 'Q', 'T', 'T', 4, 2, 0, 0, 0, 5, 'r', 'e', 'a', 'd', 'y' };
@@ -76,8 +78,8 @@ static void broker_wait(const struct broker *broker)
     uint64_t until_ms = clock_monotonic_ms() + TEST_PATIENCE_MS;
     while (!broker_answers(broker)) {
         int status = -1;
-        if (waitpid(broker->pid, &status, WNOHANG) != 0 || clock_monotonic_ms() >= until_ms) broker_give_up(broker, "for its answer", status);
-        (void)poll(NULL, 0, 5);          /* there is no event for "somebody listens now" */
+        if (waitpid(broker->pid, &status, WNOHANG) != 0 || clock_monotonic_ms() >= until_ms) broker_give_up(broker, "for CONNACK", status);
+        (void)poll(NULL, 0, 5); /* Poll, because there is no notification when a port starts listening. */
     }
 }
 void broker_restart(struct broker *broker)
@@ -88,7 +90,7 @@ void broker_restart(struct broker *broker)
     INVARIANT(broker->pid >= 0);
     if (broker->pid == 0) {
         int null = open("/dev/null", O_RDWR | O_CLOEXEC);
-        (void)prctl(PR_SET_PDEATHSIG, SIGTERM);       /* a test that fails leaves no broker behind */
+        (void)prctl(PR_SET_PDEATHSIG, SIGTERM); /* Terminate the broker if the test process dies. */
         (void)dup2(null, STDOUT_FILENO);
         (void)dup2(null, STDERR_FILENO);
         execl("/usr/sbin/mosquitto", "mosquitto", "-c", config, (char *)NULL);
@@ -205,8 +207,10 @@ void broker_stop(struct broker *broker)
     if (broker->pid == 0) return;
     struct pollfd poller = { .fd = pidfd_open(broker->pid, 0), .events = POLLIN };
     INVARIANT(poller.fd >= 0 && kill(broker->pid, SIGTERM) == 0);
-    if (poll(&poller, 1, TEST_PATIENCE_MS) != 1) broker_give_up(broker, "for its end after SIGTERM", -1);
-    (void)syscall(SYS_close, poller.fd);     /* ThreadSanitizer saw neither pidfd_open nor how libuv closed the last one of this number */
+    if (poll(&poller, 1, TEST_PATIENCE_MS) != 1) broker_give_up(broker, "for it to exit after SIGTERM", -1);
+    /* Bypass ThreadSanitizer's close() interceptor to avoid a false race report. ThreadSanitizer sees neither
+     * pidfd_open() nor libuv's earlier close of the same descriptor number. */
+    (void)syscall(SYS_close, poller.fd);
     (void)waitpid(broker->pid, NULL, 0);
     broker->pid = 0;
 }
@@ -223,7 +227,7 @@ void broker_end(struct broker *broker)
     (void)rmdir(broker->folder);
 }
 
-/* ---- the other side (MQTT 3.1.1) ----------------------------------------------------------------------------------------- */
+/* ---- MQTT 3.1.1 client ---- */
 static bool send_all(int fd, const uint8_t *data, size_t length)
 {
     while (length > 0) {
@@ -252,7 +256,7 @@ static bool peer_send_packet(struct peer *peer, uint8_t first, const struct byte
     } while (left > 0);
     return send_all(peer->fd, head, used) && send_all(peer->fd, body->data, body->length);
 }
-/* One whole packet at the front of the input; its body, and how long all of it is. */
+/* Returns true if the input buffer starts with a complete packet, and stores the packet's body and total size. */
 static bool packet_at_front(const struct peer *peer, struct bytes *body, size_t *packet_bytes)
 {
     size_t length = 0, at = 1;
@@ -281,7 +285,8 @@ static bool peer_read_packet(struct peer *peer, uint8_t *first, struct bytes *bo
     *first = peer->input.data[0];
     return true;
 }
-/* Waits for a packet of this type; its first `length` bytes are copied. Publications on the way stay unread: use another peer. */
+/* Waits for a packet of the given type and copies the first `length` bytes of its body. Publications that arrive first
+ * are discarded, so use a separate peer to receive messages. */
 static bool peer_expect(struct peer *peer, uint8_t type, uint8_t *out, size_t length)
 {
     uint8_t first;
@@ -298,7 +303,7 @@ static bool peer_expect(struct peer *peer, uint8_t type, uint8_t *out, size_t le
 bool peer_connect(struct peer *peer, const struct broker *broker, const char *client_id)
 {
     struct bytes_buffer body = { 0 };
-    static const uint8_t rest[] = { 4, 2, 0, 0 };        /* level 4, clean session, no keep-alive */
+    static const uint8_t rest[] = { 4, 2, 0, 0 }; /* Protocol level 4, clean session, no keepalive. */
     *peer = (struct peer){ .fd = connect_to(broker->port), .next_id = 1 };
     if (peer->fd < 0) return false;
     append_text(&body, "MQTT");

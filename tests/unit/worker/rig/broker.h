@@ -1,4 +1,4 @@
-/* A real mosquitto of the test's own on a loopback port, and a small blocking MQTT 3.1.1 client to look at it from the other side. */
+/* Test fixtures that run a private Mosquitto on a loopback port and provide a minimal blocking MQTT 3.1.1 client. */
 #pragma once
 
 #include <stdbool.h>
@@ -8,45 +8,50 @@
 #include "common/base/bytes.h"
 #include "common/base/text.h"
 
-/* ---- the broker ---- */
+/* ---- Broker ---- */
 struct broker {
     uint16_t port;
-    uint16_t plain_port;                 /* of broker_start_tls */
-    pid_t pid;                           /* 0: not running */
-    char folder[64];                     /* its configuration and sessions */
+    uint16_t plain_port; /* Additional port without TLS. Set only for TLS brokers. */
+    pid_t pid; /* 0 if the broker is not running. */
+    char folder[64]; /* Temporary directory for the configuration and persistent sessions. */
 };
-/* Everybody may do everything. Sessions survive broker_stop. */
+/* Starts a broker without authentication or ACLs. Sessions survive broker_stop(). */
 void broker_start(struct broker *broker);
 void broker_start_guarded(struct broker *broker, const char *username, const char *password);
-void broker_start_refusing(struct broker *broker);   /* every subscription is refused */
-/* TLS on `port` with a certificate for 127.0.0.1 by an authority of its own (folder/ca.pem), plain TCP on `plain_port`; user u, password p. */
+void broker_start_refusing(struct broker *broker); /* Starts a broker that refuses every subscription. */
+/* Starts a broker with TLS on `port` and plain TCP on `plain_port`. The certificate is for 127.0.0.1 and is signed by
+ * ca.pem in the broker's directory. TLS clients log in as user "u" with password "p". */
 void broker_start_tls(struct broker *broker);
-void broker_start_tls_asking(struct broker *broker);     /* the same, for clients with a certificate */
-/* Lines of mosquitto.conf, each with its newline; everybody may do everything. */
+void broker_start_tls_asking(struct broker *broker); /* Like broker_start_tls(), but requires a client certificate. */
+/* Like broker_start(), but appends `settings` to mosquitto.conf. Each line must end with a newline. */
 void broker_start_with(struct broker *broker, const char *settings);
-void broker_freeze(struct broker *broker, bool is_frozen);       /* SIGSTOP, SIGCONT */
-void broker_stop(struct broker *broker);             /* SIGTERM, waits for the end; one that stays ends the test run */
-void broker_restart(struct broker *broker);          /* after broker_stop: same port, same sessions; it answers when this returns */
-void broker_end(struct broker *broker);              /* stops it and removes its folder */
+/* Suspends the broker with SIGSTOP or resumes it with SIGCONT. */
+void broker_freeze(struct broker *broker, bool is_frozen);
+/* Sends SIGTERM and waits for the broker to exit. Aborts the test run on timeout. */
+void broker_stop(struct broker *broker);
+/* Restarts a stopped broker with the same port and sessions, and waits until it is ready. */
+void broker_restart(struct broker *broker);
+void broker_end(struct broker *broker); /* Stops the broker and removes its directory. */
 
-/* ---- the other side ---- */
+/* ---- Client ---- */
 struct peer {
-    int fd;                              /* -1: not connected */
+    int fd; /* -1 if not connected. */
     uint16_t next_id;
     struct bytes_buffer input;
 };
-struct peer_message {                    /* borrowed until the next call */
+struct peer_message { /* The strings are valid until the next call to peer_receive(). */
     struct text topic;
     struct text payload;
 };
-/* False if the broker refuses. */
+/* Connects with a clean session. Returns false if the connection fails or is refused. */
 bool peer_connect(struct peer *peer, const struct broker *broker, const char *client_id);
 bool peer_subscribe(struct peer *peer, const char *filter);
-/* QoS 1: true when the broker has acknowledged it, and so has all that was sent before. */
+/* Publishes with QoS 1 and waits for PUBACK. A true result implies that the broker also received all earlier
+ * messages. */
 bool peer_publish(struct peer *peer, const char *topic, const char *payload);
 bool peer_publish_bytes(struct peer *peer, const char *topic, struct bytes payload);
-/* Sends without waiting for the acknowledgement; peer_receive and peer_publish read it. */
+/* Publishes without waiting for PUBACK. A later peer_receive() or peer_publish() consumes the acknowledgement. */
 bool peer_send(struct peer *peer, const char *topic, const char *payload);
-/* The next message within timeout_ms, acknowledged; false if none came. */
+/* Receives and acknowledges the next message. Returns false if none arrives within timeout_ms. */
 bool peer_receive(struct peer *peer, struct peer_message *out, unsigned timeout_ms);
 void peer_close(struct peer *peer);

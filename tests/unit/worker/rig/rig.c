@@ -1,4 +1,4 @@
-/* Driving a host from a test. */
+/* Implements the host test fixture. See rig.h. */
 #include "tests/unit/worker/rig/rig.h"
 
 #include <stdio.h>
@@ -14,7 +14,7 @@ const char *rig_client = "paho";
 static void on_state(void *self, const struct run_report *report, bool needs_confirm)
 {
     struct rig *rig = self;
-    INVARIANT(rig->is_in_turn);         /* never inside a call of host.h */
+    INVARIANT(rig->is_in_turn); /* The host must never report from inside a host_* call. */
     rig->reports++;
     rig->state = report->state;
     rig->epoch = report->epoch;
@@ -71,7 +71,7 @@ bool rig_until(struct rig *rig, bool (*is_done)(struct rig *rig, void *arg), voi
 {
     bool has_come = rig_until_within(rig, is_done, arg, TEST_PATIENCE_MS);
     if (!has_come)
-        fprintf(stderr, "waited %u ms in vain; last report: %s, epoch %" PRIu64 ", error \"%s\"; %u reports, %u asked for a confirmation\n", TEST_PATIENCE_MS,
+        fprintf(stderr, "timed out after %u ms; last report: %s, epoch %" PRIu64 ", error \"%s\"; %u reports, %u confirmation requests\n", TEST_PATIENCE_MS,
                 run_state_name(rig->state), rig->epoch, rig->error, rig->reports, rig->asked);
     return has_come;
 }
@@ -170,7 +170,7 @@ int rig_start(struct rig *rig, const struct rig_start *start)
     return host_start(rig->host, &spec);
 }
 
-/* ---- injecting ----------------------------------------------------------------------------------------------------------- */
+/* ---- Event injection ---- */
 static void on_injected(void *arg, const struct host_injection *injection)
 {
     struct rig *rig = arg;
@@ -193,7 +193,7 @@ bool rig_inject(struct rig *rig, const char *id, const char *type, const char *f
     return host_inject(rig->host, id, &event, 1, on_injected, rig) == 0 && rig_until(rig, is_injected, NULL);
 }
 
-/* ---- numbers ------------------------------------------------------------------------------------------------------------- */
+/* ---- Metrics and counters ---- */
 double rig_metric(struct rig *rig, const char *series)
 {
     struct text_builder text = { 0 };

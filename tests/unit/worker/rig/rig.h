@@ -1,4 +1,4 @@
-/* A host on a loop of the test's own, with the reports it made. */
+/* Test fixture that runs a host on its own event loop and records the host's status reports. */
 #pragma once
 
 #include <uv.h>
@@ -7,68 +7,71 @@
 #include "tests/unit/worker/rig/broker.h"
 #include "worker/host/host.h"
 
-/* What every MQTT client must do: the test runs with each of them. */
+/* Defines a test that runs once with the Paho client and once with the native client. */
 #define TEST_EACH_CLIENT(name) \
     static void each_##name(void); \
     TEST(name##_by_paho) { rig_client = "paho"; each_##name(); } \
     TEST(name##_by_native) { rig_client = "native"; each_##name(); } \
     static void each_##name(void)
-extern const char *rig_client;           /* of rig_start */
+extern const char *rig_client; /* The MQTT client that rig_start() uses, either "paho" or "native". */
 
 struct rig {
     uv_loop_t loop;
-    struct host *host;                   /* NULL after rig_close */
+    struct host *host; /* NULL after rig_close(). */
     struct metrics *metrics;
     bool is_closed;
-    bool is_in_turn;                     /* the loop runs: only then may reports come */
-    bool confirms;                       /* answers needs_confirm as a coordinator would */
+    bool is_in_turn; /* True while the loop runs. The host may send reports only during that time. */
+    bool confirms; /* If true, the rig confirms ownership on request, as a coordinator would. */
     uint32_t reports;
-    uint32_t asked;                      /* reports with needs_confirm */
-    enum run_state state;               /* of the last report */
+    uint32_t asked; /* Number of reports with needs_confirm set. */
+    enum run_state state; /* Run state in the last report. */
     uint64_t epoch;
-    bool is_former_running;              /* as said in it */
+    bool is_former_running; /* True if the last report showed that the previous version is still running. */
     char error[512];
-    char state_lost[128];                /* of the last report that had it */
-    uint64_t sessions_lost;              /* of the last report */
-    /* of the last injection */
+    char state_lost[128]; /* The most recently reported reason for a state loss. */
+    uint64_t sessions_lost; /* Number of lost broker sessions in the last report. */
+    /* Result of the last injection. */
     bool is_injected;
     uint64_t accepted, failed;
-    struct text_builder outputs;         /* "type fields\n" for each */
+    struct text_builder outputs; /* One line per output, containing the event type and fields. */
 };
 void rig_open(struct rig *rig, enum host_link link);
 void rig_open_local(struct rig *rig);
 void rig_close(struct rig *rig);
-/* Runs the loop until is_done, or patience is over: says what was seen, and false. */
+/* Runs the loop until is_done() returns true. After TEST_TIMEOUT_MS, prints the last report and returns false. */
 bool rig_until(struct rig *rig, bool (*is_done)(struct rig *rig, void *arg), void *arg);
 void rig_turn(struct rig *rig, uv_run_mode mode);
 bool rig_until_state(struct rig *rig, enum run_state state);
-/* Runs the loop for a while; only to show that something does not happen. */
+/* Runs the loop for `ms` milliseconds. Use this to check that something does not happen. */
 void rig_run_ms(struct rig *rig, uint64_t ms);
 
+/* Options for rig_start(). A NULL string omits the parameter or selects its default. */
 struct rig_start {
-    const char *id;                      /* NULL: "p1" */
+    const char *id; /* Pipeline id. Defaults to "p1". */
     uint64_t epoch;
     const char *source;
-    const struct broker *broker;         /* its connector is named mq */
-    const char *username, *password;     /* NULL: none */
-    const struct broker *sink;           /* the connector named sink; NULL: none */
-    const char *ca_file;                 /* NULL: no TLS */
-    const char *sink_ca_file;            /* the same of `sink` */
-    const char *window, *inflight;       /* NULL: the defaults */
-    const char *version;                 /* NULL: the default */
-    const char *answer_ms, *keepalive;   /* NULL: the defaults */
+    const struct broker *broker; /* Broker of the connector `mq`. */
+    const char *username, *password;
+    const struct broker *sink; /* Broker of the optional connector `sink`. */
+    const char *ca_file; /* If set, `mq` uses TLS. */
+    const char *sink_ca_file; /* If set, `sink` uses TLS. */
+    const char *window, *inflight;
+    const char *version; /* MQTT protocol version. */
+    const char *answer_ms, *keepalive;
     bool is_held, must_reach;
-    const char *dead_letter_topic;       /* on mq; NULL: none */
+    const char *dead_letter_topic; /* Dead letters are published through `mq`. */
     uint32_t replica, replicas;
-    const char *partition_key;           /* NULL: none */
+    const char *partition_key;
     struct run_cut cut;
-    const char *former;                  /* source that ran before; NULL: none, or the host knows */
-    const struct broker *former_broker;  /* of mq then; NULL: the same */
+    const char *former; /* Source of the previous version. May be NULL if there is none or if this host ran it. */
+    const struct broker *former_broker; /* Broker of `mq` in the previous version. NULL if unchanged. */
 };
 int rig_start(struct rig *rig, const struct rig_start *start);
 bool rig_inject(struct rig *rig, const char *id, const char *type, const char *fields);
-/* "name value" of a series in /metrics, or -1. */
+/* Returns the value of the metric series with the given name and labels, or -1 if it does not exist. */
 double rig_metric(struct rig *rig, const char *series);
-/* The counts of pipeline p1 once nothing is in flight and `processed` inputs are done, or whatever they are when patience is over. */
+/* Waits until pipeline p1 has processed at least `processed` inputs and has none in flight, then returns its counters.
+ * Returns the current counters on timeout. */
 struct host_counts rig_counts(struct rig *rig, uint64_t processed);
-uint64_t counts_sum(const struct host_counts *counts);       /* of all fates and what is in flight: must equal events_in */
+/* Returns the sum of all outcome counters and the events in flight, which must equal events_in. */
+uint64_t counts_sum(const struct host_counts *counts);

@@ -1,3 +1,4 @@
+/* Implements the scripted MQTT broker. See script_broker.h. */
 #include "tests/unit/worker/rig/script_broker.h"
 
 #include <arpa/inet.h>
@@ -20,7 +21,7 @@ struct visitor {
     struct script_broker *broker;
     int fd;
     struct bytes_buffer input;
-    size_t length;                       /* of the packet's body */
+    size_t length; /* Body length of the last packet read. */
     bool is_v5;
 };
 void socket_deafen(int fd, bool is_deaf)
@@ -32,11 +33,13 @@ void socket_deafen(int fd, bool is_deaf)
                      : setsockopt(fd, SOL_SOCKET, SO_DETACH_FILTER, &none, sizeof none);
     INVARIANT(rc == 0);
 }
-/* The next packet's first byte; -1: the other side is gone, or we stop. */
+/* Reads the next packet into `body` and returns its first header byte. Returns -1 if the client disconnects or the
+ * connection must be closed. */
 static int visitor_packet(struct visitor *v, uint8_t body[256])
 {
     for (;;) {
-        size_t length = v->input.length >= 2 ? v->input.data[1] : 0;       /* clients here send short packets */
+        /* Test packets are short, so the Remaining Length fits in one byte. */
+        size_t length = v->input.length >= 2 ? v->input.data[1] : 0;
         if (v->input.length >= 2 && v->input.length >= 2 + length) {
             int first = v->input.data[0];
             memcpy(body, v->input.data + 2, length);
@@ -93,7 +96,7 @@ static void visitor_subscribed(const struct visitor *v, const uint8_t *body)
     suback[1] = 3, suback[4] = 1;
     visitor_send(v, suback, sizeof suback - 1);
 }
-/* True: hang up. */
+/* Sends the scripted bytes if the current script is `when`. Returns true if the connection must then be closed. */
 static bool visitor_answer(struct visitor *v, enum script_kind when)
 {
     struct script_broker *broker = v->broker;

@@ -1,4 +1,5 @@
-/* A broker that does what a script says, whatever a client makes of it: bytes in place of answers, versions refused, silence. */
+/* A fake MQTT broker for fault injection. It can send arbitrary bytes, refuse MQTT 5 or stop responding. It runs on its
+ * own thread and serves one connection at a time. */
 #pragma once
 
 #include <pthread.h>
@@ -9,37 +10,42 @@
 #include "common/base/bytes.h"
 
 enum script_kind {
-    SCRIPT_BYTES,                        /* `bytes` in answer to CONNECT */
+    SCRIPT_BYTES, /* Sends `bytes` in response to CONNECT. */
     SCRIPT_BYTES_AFTER_CONNACK,
     SCRIPT_BYTES_AFTER_SUBACK,
-    SCRIPT_ONLY_311,                     /* a version 5 CONNECT is refused, 3.1.1 is served */
-    SCRIPT_ONLY_311_HANGS_UP,            /* the same, refused by closing */
-    SCRIPT_BACKLOG,                      /* sends `bytes`, pauses for over two seconds, then sends the SUBACK */
-    SCRIPT_MUTE,                         /* CONNECT and SUBSCRIBE are answered, and then nothing more */
-    SCRIPT_QOS_1,                        /* 3.1.1, sessions are kept; grants QoS 1 and takes everything as that, as RabbitMQ does */
-    SCRIPT_QOS_1_UNSAID,                 /* the same, but it grants QoS 2 */
+    SCRIPT_ONLY_311, /* Refuses MQTT 5 with a CONNACK error and accepts MQTT 3.1.1. */
+    SCRIPT_ONLY_311_HANGS_UP, /* Refuses MQTT 5 by closing the connection and accepts MQTT 3.1.1. */
+    SCRIPT_BACKLOG, /* Sends `bytes`, pauses for over two seconds, then sends SUBACK. */
+    SCRIPT_MUTE, /* Responds only to CONNECT and SUBSCRIBE. */
+    /* Imitates RabbitMQ. Supports MQTT 3.1.1 with persistent sessions, grants QoS 1 and treats every publication as QoS
+     * 1. */
+    SCRIPT_QOS_1,
+    SCRIPT_QOS_1_UNSAID, /* Like SCRIPT_QOS_1, but claims to grant QoS 2. */
 };
 struct script_broker {
     uint16_t port;
     int listener;
     pthread_t thread;
-    pthread_mutex_t mutex;               /* guards the script */
+    pthread_mutex_t mutex; /* Protects kind, bytes, bytes_count and is_closing_after. */
     enum script_kind kind;
     uint8_t bytes[4096];
     size_t bytes_count;
-    bool is_closing_after;               /* hangs up after `bytes` */
-    bool has_session;                    /* a client was here; the thread's own */
+    bool is_closing_after; /* If true, the broker disconnects after sending `bytes`. */
+    bool has_session; /* True once a client has connected. Used only by the broker thread. */
     _Atomic bool is_stopping;
-    _Atomic bool is_hanging_up;          /* ends the connection of now; becomes false when it is done */
-    _Atomic bool is_going_deaf;          /* makes the connection of now deaf; becomes false when it is */
+    _Atomic bool is_hanging_up; /* Set this flag to close the current connection. The broker thread clears it. */
+    /* Set this flag to drop all incoming packets on the current connection. The broker thread clears it when done. */
+    _Atomic bool is_going_deaf;
     _Atomic uint32_t connections;
     _Atomic uint32_t pings;
-    _Atomic uint32_t publications;       /* that clients sent; only SCRIPT_QOS_1 acknowledges them */
-    _Atomic uint32_t releases;           /* PUBREL */
-    _Atomic uint32_t level;              /* of the last CONNECT: 4 or 5 */
+    /* Number of PUBLISH packets received. Only the SCRIPT_QOS_1 variants acknowledge them. */
+    _Atomic uint32_t publications;
+    _Atomic uint32_t releases; /* Number of PUBREL packets received. */
+    _Atomic uint32_t level; /* Protocol level of the last CONNECT (4 or 5). */
 };
 void script_broker_open(struct script_broker *broker);
 void script_broker_set(struct script_broker *broker, enum script_kind kind, struct bytes bytes, bool is_closing_after);
 void script_broker_close(struct script_broker *broker);
-/* What arrives for this socket is thrown away unseen and unacknowledged, as by a host that is gone. */
+/* Turns a filter on or off that drops the socket's incoming packets before TCP acknowledges them. This simulates a dead
+ * host. */
 void socket_deafen(int fd, bool is_deaf);
