@@ -1,5 +1,5 @@
 cmake_minimum_required(VERSION 3.22)
-project(perun VERSION 0.1.0 LANGUAGES C DESCRIPTION "Event pipelines that do not stop")
+project(perun VERSION 0.1.0 LANGUAGES C DESCRIPTION "Fault-tolerant complex event processing for MQTT")
 
 # ---- how everything is compiled ------------------------------------------------------------------------------------------
 set(CMAKE_C_STANDARD 11)

@@ -1,9 +1,14 @@
-# perun in one image: `coordinator ...` and `server ...` are the commands. Nothing but plain FROM and RUN: any builder takes it.
-# Targets: runtime (the product; first, as some builders make every stage up to their target), broker (mosquitto with the shipped
-# settings), driver (what the container suites run in), monitoring (Prometheus with the shipped rules).
-# docker build -f docker/Dockerfile --target runtime -t perun:local .
+# Container images for perun. This file works with both BuildKit and the legacy builder.
+#
+# Targets:
+# - runtime: perun itself. It comes first because the legacy builder builds every stage before the target.
+# - broker: mosquitto with the recommended settings.
+# - driver: the environment for the container test suites.
+# - monitoring: Prometheus with perun's alerting rules.
+#
+# Usage: docker build -f docker/Dockerfile --target runtime -t perun:local .
 ARG BASE_IMAGE=debian:bookworm-slim
-# Who has the binaries: the stage that compiles them, or an image with the same files (PERUN_IMAGE_BINARIES of docker/build.sh).
+# The stage or image that provides the binaries. See PERUN_IMAGE_BINARIES in docker/build.sh.
 ARG BINARIES=build
 
 FROM ${BASE_IMAGE} AS build
@@ -18,12 +23,12 @@ RUN cd /src && cmake --preset release -DPERUN_TESTS=OFF -DCMAKE_C_FLAGS=-g0 && c
 
 FROM ${BINARIES} AS binaries
 
-# What only says something comes first: a step costs more the more there is below it.
-# An engine takes a tenth of a second of a processor to ask one container for its health: each second would be half a core for a cluster of eight.
+# Metadata instructions come first, because build steps get slower as the image grows.
+# Each health check costs Docker about 0.1 s of CPU time, so checks run only every 5 s.
 FROM ${BASE_IMAGE} AS runtime
 EXPOSE 9100 9101 9000
 HEALTHCHECK --interval=5s --timeout=3s --start-period=60s --retries=4 CMD ["/usr/local/bin/perun-healthcheck"]
-# SIGTERM ends perun in order (a leader hands over first); as process 1 it handles signals, and orphans that it is given leave no zombies.
+# No init process is needed. As PID 1, perun reaps orphaned processes and shuts down gracefully on SIGTERM.
 ENTRYPOINT ["perun"]
 WORKDIR /data
 RUN apt-get update && apt-get install -y --no-install-recommends libuv1 libwebsockets17 libwebsockets-evlib-uv libpaho-mqtt1.3 libraft2 \

@@ -1,6 +1,9 @@
 #!/usr/bin/env bash
-# Makes the base image where it cannot be pulled: docker/base-image.sh [auto|pull|make]. Present: done. auto: pull, else mmdebstrap.
-# What it makes is what a minimal Debian image is: no documentation, no locales, no package lists, no services started.
+# Provides the Debian base image if it is not already present.
+# Usage: docker/base-image.sh [auto|pull|make]
+#
+# "make" builds a minimal image with mmdebstrap, without documentation, locales or package lists. The default, "auto",
+# tries to pull the image first.
 set -euo pipefail
 image=${BASE_IMAGE:-debian:bookworm-slim}
 mode=${1:-auto}
@@ -10,13 +13,13 @@ if [ "$mode" != make ] && timeout 60 docker pull -q "$image" >/dev/null 2>&1; th
 command -v mmdebstrap >/dev/null || { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends mmdebstrap >/dev/null; }
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
-echo "making $image with mmdebstrap"
+echo "building $image with mmdebstrap"
 mirror=$("$(dirname "$0")/mirror.sh")
-settings=()                           # proxies and the like that this machine's apt needs
+settings=()  # The host's apt settings, such as proxies.
 for file in /etc/apt/apt.conf.d/*; do
     if grep -qiE "proxy|verify|check-" "$file" 2>/dev/null; then settings+=("--aptopt=$file"); fi
 done
-# force-unsafe-io, which stays in the image: a layer is kept whole or not at all, so no file needs a sync of its own.
+# force-unsafe-io disables fsync in dpkg and stays enabled in the image. This is safe because layers are atomic.
 mmdebstrap --variant=minbase --dpkgopt=force-unsafe-io "${settings[@]}" bookworm "$folder" ${mirror:+"$mirror"} >"$folder.log" 2>&1 ||
     { tail -n 20 "$folder.log" >&2; exit 1; }
 printf '#!/bin/sh\nexit 101\n' >"$folder/usr/sbin/policy-rc.d" && chmod +x "$folder/usr/sbin/policy-rc.d"

@@ -1,18 +1,20 @@
 #!/usr/bin/env bash
-# Compose v2 for a Debian machine that has only docker-compose 1.29: docker/compose-v2.sh [FOLDER] (build/compose-v2) prints a DOCKER_CONFIG.
-#   DOCKER_CONFIG=$(docker/compose-v2.sh) docker compose -f docker/docker-compose.yml up --build --wait
-# Nothing of the system is touched: apt, with lists and caches of its own, takes the package of Debian 13 from this machine's mirror.
-# There already: done at once. Not to be had: exit code 1, and why. COMPOSE_V2_SUITE: of another Debian.
+# Downloads Compose v2 on a Debian host that has only docker-compose 1.29, and prints a directory for DOCKER_CONFIG.
+# Usage: docker/compose-v2.sh [DIRECTORY]   (default: build/compose-v2)
+# Example: DOCKER_CONFIG=$(docker/compose-v2.sh) docker compose -f docker/docker-compose.yml up --build --wait
+#
+# The package comes from Debian 13, or from the suite in COMPOSE_V2_SUITE. apt uses temporary lists and caches, so the
+# system is not modified. An earlier download is reused. On failure, the script exits with status 1.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 folder=${1:-$(dirname "$here")/build/compose-v2}
-refuse() { echo "Compose v2 cannot be had: $1" >&2; exit 1; }
-answers() { DOCKER_CONFIG=$folder timeout 20 docker compose version >/dev/null 2>&1; }
+fail() { echo "cannot download Compose v2: $1" >&2; exit 1; }
+compose_works() { DOCKER_CONFIG=$folder timeout 20 docker compose version >/dev/null 2>&1; }
 
-answers && { echo "$folder"; exit 0; }
-for tool in docker apt-get dpkg-deb; do command -v "$tool" >/dev/null || refuse "no $tool here"; done
+compose_works && { echo "$folder"; exit 0; }
+for tool in docker apt-get dpkg-deb; do command -v "$tool" >/dev/null || fail "$tool is not installed"; done
 mirror=$("$here/mirror.sh")
-[ -n "$mirror" ] || refuse "apt names no Debian mirror here"
+[ -n "$mirror" ] || fail "apt has no Debian mirror configured"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$work/lists/partial" "$work/archives/partial"
@@ -27,17 +29,17 @@ APT::Sandbox::User "root"; APT::Default-Release ""; APT::Update::Error-Mode "any
 #clear APT::Update::Post-Invoke; #clear APT::Update::Post-Invoke-Success;
 END
 cd "$work"
-said() { grep -E '^(E|W): ' "$work/log" | head -n 1 || echo "no answer within 90 s"; }
-timeout 90 apt-get -c "$work/apt.conf" update >"$work/log" 2>&1 || refuse "apt-get update: $(said)"
-timeout 90 apt-get -c "$work/apt.conf" download docker-compose >"$work/log" 2>&1 || refuse "apt-get download: $(said)"
+apt_error() { grep -E '^(E|W): ' "$work/log" | head -n 1 || echo "timed out after 90 s"; }
+timeout 90 apt-get -c "$work/apt.conf" update >"$work/log" 2>&1 || fail "apt-get update: $(apt_error)"
+timeout 90 apt-get -c "$work/apt.conf" download docker-compose >"$work/log" 2>&1 || fail "apt-get download: $(apt_error)"
 dpkg-deb -x docker-compose_*.deb "$work/package"
 plugin=$(find "$work/package" -path '*/cli-plugins/docker-compose' -type f | head -n 1)
-[ -n "$plugin" ] || refuse "no plugin of docker in the package"
+[ -n "$plugin" ] || fail "the package contains no Docker plugin"
 
 mkdir -p "$folder/cli-plugins"
-for file in "${DOCKER_CONFIG:-${HOME:-}/.docker}"/*; do       # logins and contexts stay what they are
+for file in "${DOCKER_CONFIG:-${HOME:-}/.docker}"/*; do  # Keep the user's Docker logins and contexts.
     [ ! -e "$file" ] || [ -e "$folder/${file##*/}" ] || ln -s "$file" "$folder/"
 done
 mv "$plugin" "$folder/cli-plugins/docker-compose"
-answers || refuse "what was downloaded does not run here"
+compose_works || fail "the downloaded plugin does not run on this host"
 echo "$folder"

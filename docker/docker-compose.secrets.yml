@@ -1,4 +1,5 @@
-# Keys by file, on top of the cluster file; nothing secret is in an environment or a process list.
+# Adds API keys to docker-compose.yml. The keys are read from files, which keeps them out of environment variables
+# and process lists.
 #   printf '{"keys":[{"key":"%s","role":"admin","name":"me"},{"key":"%s","role":"worker","workers":"worker-*"}]}' "$KEY" "$WORKER_KEY" >api-keys.json
 #   printf '{"api-key":"%s"}' "$WORKER_KEY" >worker.json
 #   API_KEYS_FILE=$PWD/api-keys.json WORKER_CONFIG_FILE=$PWD/worker.json \
@@ -21,5 +22,5 @@ services:
   worker-4: *worker
 
 secrets:
-  api-keys: { file: "${API_KEYS_FILE:?a file of keys with roles}" }
-  worker-config: { file: "${WORKER_CONFIG_FILE:?a file with the key that workers show}" }
+  api-keys: { file: "${API_KEYS_FILE:?set this to the path of the API key file}" }
+  worker-config: { file: "${WORKER_CONFIG_FILE:?set this to the path of a config file with the worker key}" }

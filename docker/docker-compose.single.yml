@@ -1,5 +1,6 @@
-# The smallest useful perun: a broker, one coordinator (a Raft group of one, just as durable), one worker.
-#   docker compose -f docker/docker-compose.single.yml up --build --wait      API: http://localhost:9100    MQTT: localhost:1883
+# A minimal setup with a broker, one coordinator and one worker. Data survives restarts, but there is no failover.
+#   docker compose -f docker/docker-compose.single.yml up --build --wait
+# API: http://localhost:9100    MQTT: localhost:1883
 x-hardened: &hardened
   image: perun:${PERUN_IMAGE_TAG:-local}
   build: { context: .., dockerfile: docker/Dockerfile, target: runtime, args: [ "BASE_IMAGE=${BASE_IMAGE:-debian:bookworm-slim}" ] }
@@ -28,7 +29,7 @@ services:
   worker:
     <<: *hardened
     tmpfs: [ "/tmp" ]
-    command: [ server, --bind, 0.0.0.0, --worker-id, worker-1, --workdir, /data, --state-dir, /data/state, --coordinator, "http://coordinator:9100" ]
+    command: [ worker, --bind, 0.0.0.0, --worker-id, worker-1, --workdir, /data, --state-dir, /data/state, --coordinator, "http://coordinator:9100" ]
     volumes: [ "worker-data:/data" ]
     depends_on: [ mosquitto, coordinator ]
 

@@ -1,9 +1,12 @@
-# A whole cluster: a broker, three coordinators, four workers.
+# A fault-tolerant cluster with a broker, three coordinators and four workers.
 #   docker compose -f docker/docker-compose.yml up --build --wait         (docker-compose 1.29: up --build -d)
 #   docker compose -f docker/docker-compose.yml down -v
 # API: http://localhost:9100, :9110, :9120    MQTT: localhost:1883
-# Profiles: --profile monitoring (Prometheus :9090, Grafana :3000), --profile load (numbered events and their count); down takes the same flags.
-# Keys by file: add -f docker/docker-compose.secrets.yml. Where debian cannot be pulled: docker/base-image.sh first.
+#
+# --profile monitoring adds Prometheus (port 9090) and Grafana (port 3000). --profile load adds a load generator. Pass
+# the same profiles to `down`.
+# To enable API keys, add -f docker/docker-compose.secrets.yml.
+# If the Debian image cannot be pulled, run docker/base-image.sh first.
 x-hardened: &hardened
   image: perun:${PERUN_IMAGE_TAG:-local}
   build: { context: .., dockerfile: docker/Dockerfile, target: runtime, args: [ "BASE_IMAGE=${BASE_IMAGE:-debian:bookworm-slim}" ] }
@@ -17,12 +20,13 @@ x-coordinator: &coordinator
   tmpfs: [ "/tmp" ]
   environment:
     PERUN_RAFT_PEERS: http://coordinator-1:9100,http://coordinator-2:9100,http://coordinator-3:9100
-    PERUN_CLUSTER_SECRET_FILE: /secret/cluster                       # the first one that starts makes it
-    PERUN_STATE_WAIT: "60"                                           # containers can restart many seconds apart
+    PERUN_CLUSTER_SECRET_FILE: /secret/cluster  # The first coordinator to start creates this file.
+    PERUN_STATE_WAIT: "60"  # Containers can restart many seconds apart.
 x-worker: &worker
   <<: *hardened
   tmpfs: [ "/tmp" ]
-  depends_on: [ mosquitto, coordinator-1, coordinator-2, coordinator-3 ]      # started, no more: workers try again until these answer
+  # No health condition is needed, because workers retry until these services respond.
+  depends_on: [ mosquitto, coordinator-1, coordinator-2, coordinator-3 ]
 
 services:
   mosquitto:
@@ -53,19 +57,19 @@ services:
 
   worker-1:
     <<: *worker
-    command: [ server, --bind, 0.0.0.0, --worker-id, worker-1, --workdir, /data, --state-dir, /data/state, --coordinator, "http://coordinator-1:9100" ]
+    command: [ worker, --bind, 0.0.0.0, --worker-id, worker-1, --workdir, /data, --state-dir, /data/state, --coordinator, "http://coordinator-1:9100" ]
     volumes: [ "worker-1-data:/data" ]
   worker-2:
     <<: *worker
-    command: [ server, --bind, 0.0.0.0, --worker-id, worker-2, --workdir, /data, --state-dir, /data/state, --coordinator, "http://coordinator-1:9100" ]
+    command: [ worker, --bind, 0.0.0.0, --worker-id, worker-2, --workdir, /data, --state-dir, /data/state, --coordinator, "http://coordinator-1:9100" ]
     volumes: [ "worker-2-data:/data" ]
   worker-3:
     <<: *worker
-    command: [ server, --bind, 0.0.0.0, --worker-id, worker-3, --workdir, /data, --state-dir, /data/state, --coordinator, "http://coordinator-2:9100" ]
+    command: [ worker, --bind, 0.0.0.0, --worker-id, worker-3, --workdir, /data, --state-dir, /data/state, --coordinator, "http://coordinator-2:9100" ]
     volumes: [ "worker-3-data:/data" ]
   worker-4:
     <<: *worker
-    command: [ server, --bind, 0.0.0.0, --worker-id, worker-4, --workdir, /data, --state-dir, /data/state, --coordinator, "http://coordinator-3:9100" ]
+    command: [ worker, --bind, 0.0.0.0, --worker-id, worker-4, --workdir, /data, --state-dir, /data/state, --coordinator, "http://coordinator-3:9100" ]
     volumes: [ "worker-4-data:/data" ]
 
   load:

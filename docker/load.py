@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
-"""A load for the compose file: deploys filters, publishes numbered events at QoS 1, and prints each second what came out.
+"""Load generator that deploys filters, publishes numbered QoS 1 events and prints the counts every second.
 
-usage: docker/load.py --coordinators URL[,URL..] --broker HOST [--broker-port N] [--rate N] [--pipelines N] [--seconds S, 0 = until stopped]
-Exit code 0 only if, at the end, every expected event has come out.
-"""
+usage: docker/load.py --coordinators URL[,URL..] --broker HOST [--broker-port N] [--rate N] [--pipelines N]
+                      [--seconds S]
+
+Without --seconds, it runs until interrupted. It exits with status 0 only if every expected result arrived."""
 import argparse
 import pathlib
 import signal
@@ -16,29 +17,29 @@ from tests.harness.http import Api                                     # noqa: E
 from tests.harness.load import Sink, Source, compare                   # noqa: E402
 
 
-def first_answer(apis, method, path, body):
-    """The answer of the first coordinator that has one: any of them takes every request."""
+def request_any(apis, method, path, body):
+    """Sends the request to each coordinator in turn and returns the first usable response."""
     for api in apis:
         try:
-            answer = api.request(method, path, body)
+            response = api.request(method, path, body)
         except ConnectionError:
             continue
-        if answer.status not in (421, 503):
-            return answer
-    raise SystemExit("no coordinator answers")
+        if response.status not in (421, 503):
+            return response
+    raise SystemExit("no coordinator is available; check --coordinators")
 
 
 def deploy(apis, broker, port, count):
     params = {"host": broker, "port": str(port)}
-    answer = first_answer(apis, "POST", "connectors", {"name": "load", "connector_type": "mqtt", "params": params})
-    if answer.status not in (200, 201):
-        raise SystemExit(f"connector refused: {answer}")
+    response = request_any(apis, "POST", "connectors", {"name": "load", "connector_type": "mqtt", "params": params})
+    if response.status not in (200, 201):
+        raise SystemExit(f"cannot create the connector: {response}")
     pairs = {f"load/{n}/in": f"load/{n}/hot" for n in range(count)}
     source = 'stream Hot = SensorReading.from(load, topic: "{}").where(temperature > 50.0).to(load, topic: "{}")\n'
     spec = {"name": "load", "pipelines": [{"name": f"p{n}", "source": source.format(i, o)} for n, (i, o) in enumerate(pairs.items())]}
-    answer = first_answer(apis, "PUT", "pipeline-groups/load", spec)
-    if answer.status not in (200, 201) or answer.json["status"] != "running":
-        raise SystemExit(f"group is not running: {answer}")
+    response = request_any(apis, "PUT", "pipeline-groups/load", spec)
+    if response.status not in (200, 201) or response.json["status"] != "running":
+        raise SystemExit(f"group is not running: {response}")
     return pairs
 
 
@@ -64,7 +65,7 @@ def main():
     sink.wait_distinct(sum(len(source.expected(t)) for t in pairs))
     result = compare(source, sink, pairs)
     print(f"published {result['published']}  expected {result['expected']}  received {result['received']}  "
-          f"lost {len(result['lost'])}  doubled {len(result['doubled'])}", flush=True)
+          f"lost {len(result['lost'])}  duplicated {len(result['doubled'])}", flush=True)
     return 1 if result["lost"] or result["foreign"] else 0
 
 

@@ -1,113 +1,138 @@
-"""The OpenAPI documents of coordinators and workers, made of the tables of the code and of openapi.yaml, which says how it is written."""
+"""Builds the OpenAPI documents for coordinators and workers from the C tables and docs/openapi.yaml."""
+
 import json
-import pathlib
 import re
 import sys
 from http import HTTPStatus
 
 import yaml
-
-ROOT = pathlib.Path(__file__).resolve().parents[1]
-ABOUT = yaml.safe_load((ROOT / "docs/openapi.yaml").read_text())
+from c_tables import ROOT, macro_calls, read_source, read_table
 
 
-def read(path):
-    return (ROOT / path).read_text()
+def read_enums():
+    """Returns the JSON strings of each enum that a schema can refer to."""
+    blocks = re.findall(r"\bENUM\(\s*(\w+)\s*\)(.*?)\bEND\(", read_source("coordinator/control/state.def"), re.S)
+    enums = {name: [value for _, value in macro_calls(body, "VALUE")] for name, body in blocks}
+    run_states = re.search(r"#define RUN_STATES\(X\)(.*)", read_source("common/base/run_state.h"))[1]
+    return {**enums, "run_state": [value for _, value in macro_calls(run_states)]}
 
 
-# ---- the tables ----
-VERSION = re.search(r"^project\(perun VERSION ([\d.]+)", read("CMakeLists.txt"), re.M).group(1)
-ERRORS = {code: (status, when) for status, code, when in re.findall(r'^X\((\d+), "(\w+)", "(.*)"\)$', read("common/net/api_errors.def"), re.M)}
-ENUMS = {name: re.findall(r'^VALUE\(\w+, "(\w*)"\)', values, re.M)
-         for name, values in re.findall(r"^ENUM\((\w+)\)\n(.*?)^END", read("coordinator/control/state.def"), re.M | re.S)}
-ENUMS["run_state"] = re.findall(r'X\(\w+, "(\w+)"\)', read("common/base/run_state.h").split("#define RUN_STATES")[1])
-LIMITS = {name: int(value) << int(shift or 0) for name, value, shift in re.findall(r"^#define (LIMIT_\w+) \(?(\d+)u(?: << (\d+)\))?", read("common/base/limits.h"), re.M)}
-WIRE = {name: re.findall(r'\{ \.key = "(\w+)", WIRE_(\w+),([^{}]*)\}', rows)
-        for name, rows in re.findall(r"^static const struct wire_field (\w+)_rows\[\] = \{\n(.*?)^\};", read("common/wire/messages.c"), re.M | re.S)}
-WIRE_KINDS = {"TEXT": "string", "NAME": "string", "CUT": "string", "U64": "integer", "U32": "integer", "SECONDS": "integer", "BOOL": "boolean",
-              "STATE": {"enum": "run_state"}, "TEXTS": {"items": "string"}, "LABELS": {"additionalProperties": "string"},
-              "PARAMS": {"additionalProperties": ["string", "number", "boolean"]}}
+def read_limits():
+    """Returns the LIMIT_* constants that are defined as a number or a shifted number."""
+    pattern = r"^#define (LIMIT_\w+) +\(?(\d+)u(?: +<< +(\d+)\))?"
+    matches = re.findall(pattern, read_source("common/base/limits.h"), re.M)
+    return {name: int(value) << int(shift or 0) for name, value, shift in matches}
 
 
-COLUMNS = {"coordinator": "method path role flags handler query", "worker": "handler method path role flags query"}
+def read_wire_tables():
+    """Returns the fields of each control protocol message as (key, type, remaining initializers)."""
+    table = r"struct\s+wire_field\s+(\w+)_rows\[\]\s*=\s*\{(.*?)\};"
+    field = r'\{\s*\.key\s*=\s*"(\w+)",\s*(WIRE_\w+),([^{}]*)\}'
+    tables = re.findall(table, read_source("common/wire/messages.c"), re.S)
+    return {name: re.findall(field, rows) for name, rows in tables}
 
 
-def routes(part):
-    """The public ones of a table, with their columns by name."""
-    rows = [dict(zip(COLUMNS[part].split(), row.split(", "))) for row in re.findall(r"^X\((.*)\)$", read(f"{part}/api/routes.def"), re.M)]
-    found = [{**row, "path": row["path"].replace("CLUSTER ", "/api/v1/cluster").replace('"', "")} for row in rows if "/internal/" not in row["path"]]
-    other = set(ABOUT[part]) ^ {route["handler"] for route in found}
-    if other:
-        sys.exit(f"docs/openapi.yaml:1: it and {part}/api/routes.def must have the same handlers: {', '.join(sorted(other))}")
-    return found
+DEFINITIONS = yaml.safe_load((ROOT / "docs/openapi.yaml").read_text())
+VERSION = re.search(r"^project\(\s*perun\s+VERSION\s+([\d.]+)", (ROOT / "CMakeLists.txt").read_text(), re.M)[1]
+ERRORS = {code: (status, description) for status, code, description in read_table("common/net/api_errors.def")}
+ENUMS = read_enums()
+LIMITS = read_limits()
+WIRE_TABLES = read_wire_tables()
+WIRE_TYPES = {
+    "WIRE_TEXT": "string",
+    "WIRE_NAME": "string",
+    "WIRE_CUT": "string",
+    "WIRE_U64": "integer",
+    "WIRE_U32": "integer",
+    "WIRE_SECONDS": "integer",
+    "WIRE_BOOL": "boolean",
+    "WIRE_STATE": {"enum": "run_state"},
+    "WIRE_TEXTS": {"items": "string"},
+    "WIRE_LABELS": {"additionalProperties": "string"},
+    "WIRE_PARAMS": {"additionalProperties": ["string", "number", "boolean"]},
+}
+ROUTE_COLUMNS = {
+    "coordinator": ["method", "path", "role", "flags", "handler", "query"],
+    "worker": ["handler", "method", "path", "role", "flags", "query"],
+}
 
 
-# ---- schemas ----
-def wire(name):
-    """What a message has, and what it must have."""
+def routes(daemon):
+    """Returns the public routes of a daemon, each as a dictionary keyed by column name."""
+    path = f"{daemon}/api/routes.def"
+    rows = [dict(zip(ROUTE_COLUMNS[daemon], row, strict=True)) for row in read_table(path)]
+    public = [row for row in rows if "/internal/" not in row["path"]]
+    mismatched = ", ".join(sorted(set(DEFINITIONS[daemon]) ^ {route["handler"] for route in public}))
+    if mismatched:
+        sys.exit(f"docs/openapi.yaml:1: these handlers must be listed both here and in {path}: {mismatched}")
+    return public
+
+
+def wire_properties(name):
+    """Returns the properties of a control protocol message and the names of its required fields."""
     properties = {}
-    for key, kind, rest in WIRE[name]:
+    for key, kind, rest in WIRE_TABLES[name]:
         inner = re.search(r"&(?:wire_)?(\w+)_fields", rest)
-        properties[key] = WIRE_KINDS.get(kind) or ({"items": {"wire": inner[1]}} if kind == "LIST" else {"wire": inner[1]})
-    return properties, [key for key, _, rest in WIRE[name] if "WIRE_NEEDED" in rest]
+        properties[key] = WIRE_TYPES.get(kind) or ({"items": {"wire": inner[1]}} if kind == "WIRE_LIST" else {"wire": inner[1]})
+    return properties, [key for key, _, rest in WIRE_TABLES[name] if "WIRE_NEEDED" in rest]
 
 
-def schema(short):
-    if isinstance(short, list):
-        is_plain = all(isinstance(one, str) and one[0].islower() for one in short)
-        return {**schema(short[0]), "type": short} if is_plain else {"anyOf": [schema(one) for one in short]}
-    if isinstance(short, str):
-        named = {"$ref": f"#/components/schemas/{short}"} if short[0].isupper() else {"type": short}
-        return {**named, "format": "int64"} if short == "integer" else named
-    if "page" in short:
-        return schema({"properties": {short["page"]: {"items": short["of"]}, "total": "integer", "pagination": "Page"}})
-    whole = {key: LIMITS[value] if str(value).startswith("LIMIT_") else value for key, value in short.items() if key not in ("optional", "wire")}
-    if isinstance(short.get("enum"), str):
-        words = [word or None for word in ENUMS[short["enum"]]]
-        return {"type": ["string", "null"] if None in words else "string", "enum": words}
-    if "wire" in short:                                    # of these unknown members are ignored
-        properties, required = wire(short["wire"])
-        whole = {"properties": {**short.get("properties", {}), **properties}, "additionalProperties": True,
-                 "required": [*short.get("properties", {}), *required, *short.get("required", [])]}
-    if "properties" in whole:
-        whole["properties"] = {key: schema(value) for key, value in whole["properties"].items()}
-        whole.setdefault("required", [key for key in whole["properties"] if key not in short.get("optional", [])])
-        whole.setdefault("additionalProperties", False)
-    if "items" in whole:
-        whole["items"] = schema(whole["items"])
-    if not isinstance(whole.get("additionalProperties", True), bool):
-        whole["additionalProperties"] = schema(whole["additionalProperties"])
+def schema(shorthand):
+    """Expands the shorthand notation of openapi.yaml into JSON Schema."""
+    if isinstance(shorthand, list):
+        is_plain = all(isinstance(item, str) and item[0].islower() for item in shorthand)
+        return {**schema(shorthand[0]), "type": shorthand} if is_plain else {"anyOf": [schema(item) for item in shorthand]}
+    if isinstance(shorthand, str):
+        named = {"$ref": f"#/components/schemas/{shorthand}"} if shorthand[0].isupper() else {"type": shorthand}
+        return {**named, "format": "int64"} if shorthand == "integer" else named
+    if "page" in shorthand:
+        return schema({"properties": {shorthand["page"]: {"items": shorthand["of"]}, "total": "integer", "pagination": "Page"}})
+    expanded = {key: LIMITS[value] if str(value).startswith("LIMIT_") else value for key, value in shorthand.items() if key not in ("optional", "wire")}
+    if isinstance(shorthand.get("enum"), str):
+        values = [value or None for value in ENUMS[shorthand["enum"]]]
+        return {"type": ["string", "null"] if None in values else "string", "enum": values}
+    if "wire" in shorthand:  # The control protocol ignores unknown fields.
+        properties, required = wire_properties(shorthand["wire"])
+        expanded = {"properties": {**shorthand.get("properties", {}), **properties}, "additionalProperties": True,
+                 "required": [*shorthand.get("properties", {}), *required, *shorthand.get("required", [])]}
+    if "properties" in expanded:
+        expanded["properties"] = {key: schema(value) for key, value in expanded["properties"].items()}
+        expanded.setdefault("required", [key for key in expanded["properties"] if key not in shorthand.get("optional", [])])
+        expanded.setdefault("additionalProperties", False)
+    if "items" in expanded:
+        expanded["items"] = schema(expanded["items"])
+    if not isinstance(expanded.get("additionalProperties", True), bool):
+        expanded["additionalProperties"] = schema(expanded["additionalProperties"])
     kinds = {"properties": "object", "additionalProperties": "object", "items": "array", "pattern": "string", "enum": "string"}
-    return {**{"type": kind for key, kind in kinds.items() if key in whole}, **whole}
+    return {**{"type": kind for key, kind in kinds.items() if key in expanded}, **expanded}
 
 
-def or_null(whole):
-    return whole if "null" in whole.get("type", "") else {"anyOf": [whole, {"type": "null"}]}
+def nullable(expanded):
+    return expanded if "null" in expanded.get("type", "") else {"anyOf": [expanded, {"type": "null"}]}
 
 
-def as_read(whole):
-    """Of a request: null stands for what may be left out."""
-    if "items" in whole:
-        return {**whole, "items": as_read(whole["items"])}
-    if "properties" not in whole:
-        return whole
-    return {**whole, "properties": {key: as_read(one) if key in whole["required"] else or_null(as_read(one)) for key, one in whole["properties"].items()}}
+def request_schema(expanded):
+    """Makes the optional fields of a request schema nullable, because the API treats null as omitted."""
+    if "items" in expanded:
+        return {**expanded, "items": request_schema(expanded["items"])}
+    if "properties" not in expanded:
+        return expanded
+    return {**expanded, "properties": {key: request_schema(item) if key in expanded["required"] else nullable(request_schema(item)) for key, item in expanded["properties"].items()}}
 
 
-# ---- operations ----
-def parameters(place, names, shared):
+def parameters(location, names, shared):
     for name in names:
-        about = ABOUT["parameters"][name]
-        shared[name] = {"name": name, "in": place, "required": place == "path", "schema": schema(about["schema"]), "description": about["description"]}
+        definition = DEFINITIONS["parameters"][name]
+        shared[name] = {"name": name, "in": location, "required": location == "path", "schema": schema(definition["schema"]), "description": definition["description"]}
     return [{"$ref": f"#/components/parameters/{name}"} for name in names]
 
 
 def traits(route, is_coordinator):
-    """By what openapi.yaml gives errors to routes."""
+    """Returns the traits of a route, which select its error codes from the `errors` section of openapi.yaml."""
     found = {"any", *re.findall(r"ROUTE_\w+", route["flags"])}
-    is_counted = route["method"] != "GET" and "ROUTE_UNLIMITED" not in found if is_coordinator else "ROUTE_LIMITED" in found
-    more = {"key": route["role"] != "NONE", "write": is_counted, "state": is_coordinator and "ROUTE_LOCAL" not in found}
-    return found | {trait for trait, has in more.items() if has}
+    is_rate_limited = route["method"] != "GET" and "ROUTE_UNLIMITED" not in found if is_coordinator else "ROUTE_LIMITED" in found
+    derived = {"key": route["role"] != "NONE", "write": is_rate_limited, "state": is_coordinator and "ROUTE_LOCAL" not in found}
+    return found | {trait for trait, applies in derived.items() if applies}
 
 
 def content(kind):
@@ -115,88 +140,88 @@ def content(kind):
     return {} if kind is None else {"content": {kind: {}} if is_media_type else {"application/json": {"schema": schema(kind)}}}
 
 
-def refusal(codes, name, shared):
-    """A named response, for all operations that have the same."""
+def error_response(codes, name, shared):
+    """Registers a shared response for a set of error codes and returns a reference to it."""
     narrowed = {"$ref": "#/components/schemas/Error", "properties": {"code": {"enum": sorted(codes)}}}
     shared[name] = {"description": "; ".join(f"`{code}`: {ERRORS[code][1]}" for code in sorted(codes)), "content": {"application/json": {"schema": narrowed}}}
     return {"$ref": f"#/components/responses/{name}"}
 
 
-def refusals(codes, answers, shared):
-    """By status; what any request may meet is the default."""
-    common = ABOUT["errors"]["any"]
+def error_responses(codes, responses, shared):
+    """Returns the error responses by HTTP status. Errors common to all routes form the default response."""
+    common = DEFINITIONS["errors"]["any"]
     found = {}
-    for status in sorted({ERRORS[code][0] for code in codes.difference(common)} | {status for status in answers if status >= "400"}):
-        here = sorted(code for code in codes if ERRORS[code][0] == status)
-        found[status] = refusal(here, ".".join([status, *here]), shared)
-    return {**found, "default": refusal(common, "default", shared)}
+    for status in sorted({ERRORS[code][0] for code in codes.difference(common)} | {status for status in responses if status >= "400"}):
+        status_codes = sorted(code for code in codes if ERRORS[code][0] == status)
+        found[status] = error_response(status_codes, ".".join([status, *status_codes]), shared)
+    return {**found, "default": error_response(common, "default", shared)}
 
 
-def operation(route, about, is_coordinator, shared):
+def operation(route, definition, is_coordinator, shared):
     found = traits(route, is_coordinator)
-    query = [] if route["query"] == "NULL" else route["query"].strip('"').split()
-    headers = about.get("headers", []) + ["idempotency-key"] * ("ROUTE_IDEMPOTENT" in found)
+    query = (route["query"] or "").split()
+    headers = definition.get("headers", []) + ["idempotency-key"] * ("ROUTE_IDEMPOTENT" in found)
     if "state" in found and route["method"] == "GET":
         query.append("consistency")
-    made = {"operationId": route["handler"].replace("worker_api_", ""), "summary": about["summary"],
+    result = {"operationId": route["handler"].replace("worker_api_", ""), "summary": definition["summary"],
             "security": [] if route["role"] == "NONE" else [{"key": [route["role"].lower()]}],
-            "parameters": [one for place, names in [("path", re.findall(r"\{(\w+)\}", route["path"])), ("query", query), ("header", headers)]
-                           for one in parameters(place, names, shared["parameters"])]}
-    if "request" in about:
-        body, is_required = as_read(schema(about["request"])), "ROUTE_BODY" in found
-        made["requestBody"] = {"required": is_required, "content": {"application/json": {"schema": body if is_required else or_null(body)}}}
-    codes = {code for trait in found for code in ABOUT["errors"].get(trait, [])} | set(about.get("errors", []))
-    made["responses"] = {str(status): {"description": HTTPStatus(status).phrase, **content(kind)} for status, kind in about["answers"].items()}
-    for status, refused in refusals(codes, made["responses"], shared["responses"]).items():
-        answer = made["responses"].setdefault(status, refused)
-        if answer is not refused:                          # /readyz says no with words of its own
-            found = answer["content"]["application/json"]
-            found["schema"] = {"anyOf": [found["schema"], {"$ref": "#/components/schemas/Error"}]}
-    return made
+            "parameters": [item for location, names in [("path", re.findall(r"\{(\w+)\}", route["path"])), ("query", query), ("header", headers)]
+                           for item in parameters(location, names, shared["parameters"])]}
+    if "request" in definition:
+        body, is_required = request_schema(schema(definition["request"])), "ROUTE_BODY" in found
+        result["requestBody"] = {"required": is_required, "content": {"application/json": {"schema": body if is_required else nullable(body)}}}
+    codes = {code for trait in found for code in DEFINITIONS["errors"].get(trait, [])} | set(definition.get("errors", []))
+    result["responses"] = {str(status): {"description": HTTPStatus(status).phrase, **content(kind)} for status, kind in definition["responses"].items()}
+    for status, error in error_responses(codes, result["responses"], shared["responses"]).items():
+        response = result["responses"].setdefault(status, error)
+        if response is not error:  # Health probes have their own body format for status 503.
+            media = response["content"]["application/json"]
+            media["schema"] = {"anyOf": [media["schema"], {"$ref": "#/components/schemas/Error"}]}
+    return result
 
 
-def mark_stale(answer, schemas):
-    """Every read of the replicated state may begin with `stale_since`."""
-    if "anyOf" in answer:
-        for one in answer["anyOf"]:
-            mark_stale(one, schemas)
-    elif "$ref" in answer:
-        mark_stale(schemas[answer["$ref"].rsplit("/", 1)[1]], schemas)
+def add_stale_since(response, schemas):
+    """Adds the optional `stale_since` field, which any read of the replicated state can return."""
+    if "anyOf" in response:
+        for item in response["anyOf"]:
+            add_stale_since(item, schemas)
+    elif "$ref" in response:
+        add_stale_since(schemas[response["$ref"].rsplit("/", 1)[1]], schemas)
     else:
-        answer["properties"]["stale_since"] = {**schema("Time"), "description": "no leader is known since: this may be old"}
+        response["properties"]["stale_since"] = {**schema("Time"), "description": "Time when contact with the leader was lost. If present, the response may be stale."}
 
 
-def used(part, schemas, found):
-    """Names of all schemas that `part` needs."""
-    for name in re.findall(r'"#/components/schemas/(\w+)"', json.dumps(part)):
+def referenced_schemas(value, schemas, found):
+    """Returns the names of all schemas that `value` references, directly or indirectly."""
+    for name in re.findall(r'"#/components/schemas/(\w+)"', json.dumps(value)):
         if name not in found:
             found.add(name)
-            used(schemas[name], schemas, found)
+            referenced_schemas(schemas[name], schemas, found)
     return found
 
 
-def document(part):
-    is_coordinator = part == "coordinator"
-    schemas = {name: schema(short) for name, short in ABOUT["schemas"].items()}
+def document(daemon):
+    is_coordinator = daemon == "coordinator"
+    schemas = {name: schema(shorthand) for name, shorthand in DEFINITIONS["schemas"].items()}
     paths, shared = {}, {"parameters": {}, "responses": {}}
-    for route in routes(part):
-        made = operation(route, ABOUT[part][route["handler"]], is_coordinator, shared)
-        paths.setdefault(route["path"], {})[route["method"].lower()] = made
-        answer = made["responses"].get("200", {}).get("content", {}).get("application/json", {}).get("schema")
-        if answer and route["method"] == "GET" and "state" in traits(route, is_coordinator):
-            mark_stale(answer, schemas)
-    needed = used([paths, shared], schemas, set())
-    return {"openapi": "3.1.0", "info": {**ABOUT["info"], "title": f"perun {part}", "version": VERSION}, "paths": paths,
+    for route in routes(daemon):
+        result = operation(route, DEFINITIONS[daemon][route["handler"]], is_coordinator, shared)
+        paths.setdefault(route["path"], {})[route["method"].lower()] = result
+        response = result["responses"].get("200", {}).get("content", {}).get("application/json", {}).get("schema")
+        if response and route["method"] == "GET" and "state" in traits(route, is_coordinator):
+            add_stale_since(response, schemas)
+    needed = referenced_schemas([paths, shared], schemas, set())
+    return {"openapi": "3.1.0", "info": {**DEFINITIONS["info"], "title": f"perun {daemon}", "version": VERSION}, "paths": paths,
             "components": {"securitySchemes": {"key": {"type": "apiKey", "in": "header", "name": "x-api-key"}},
                            **shared, "schemas": {name: schemas[name] for name in schemas if name in needed}}}
 
 
-def spread(value, levels):
-    """JSON with a line for each operation and schema, so that changes can be read."""
+def format_json(value, levels):
+    """Formats JSON with one line per operation and schema, to keep diffs readable."""
     if levels == 0 or not isinstance(value, dict):
         return json.dumps(value, separators=(",", ":"))
-    return "{\n" + ",\n".join(f"{json.dumps(key)}:{spread(inner, levels - 1)}" for key, inner in value.items()) + "\n}"
+    return "{\n" + ",\n".join(f"{json.dumps(key)}:{format_json(inner, levels - 1)}" for key, inner in value.items()) + "\n}"
 
 
 def documents():
-    return [(f"{part}/api/openapi.json", spread(document(part), 3) + "\n") for part in COLUMNS]
+    return [(f"{daemon}/api/openapi.json", format_json(document(daemon), 3) + "\n") for daemon in ROUTE_COLUMNS]

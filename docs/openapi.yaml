@@ -1,20 +1,36 @@
-# What the OpenAPI documents say beyond the tables of the code: docs/generate puts both together. Methods, paths, roles and names of query parameters come
-# from the `routes.def` tables, errors from common/net/api_errors.def.
+# Descriptions and schemas for the REST APIs. This file is an input to docs/generate, not an OpenAPI document.
+# Methods, paths, roles and query parameter names come from the routes.def files. Error codes come from
+# common/net/api_errors.def.
 #
-# Schemas are JSON Schema, written short: `string` is a type, `Worker` a schema of this file, a list are alternatives. An object has all its `properties`
-# but those that are `optional`, and no others. `enum: NAME` are the words of coordinator/control/state.def, `wire: NAME` the members of a table of
-# common/wire/messages.c, LIMIT_X a number of common/base/limits.h; `{page: workers, of: Worker}` is a page of a list.
+# Schemas use JSON Schema with the following shorthand:
+#
+#   string                       A lowercase name is a JSON type.
+#   Worker                       A capitalized name refers to a schema in this file.
+#   [string, "null"]             A list gives alternatives.
+#   optional: [a, b]             All other properties are required. Unknown properties are not allowed by default.
+#   enum: NAME                   The values of an enum in coordinator/control/state.def.
+#   wire: NAME                   The fields of a message in common/wire/messages.c.
+#   LIMIT_X                      A constant in common/base/limits.h.
+#   {page: workers, of: Worker}  A paginated list.
 
 info:
   license: {name: Apache-2.0, identifier: Apache-2.0}
   description: >-
-    Every answer has the headers x-request-id and x-perun-node, and from a coordinator x-perun-leader and x-perun-index. Without configured keys
-    everybody is an administrator. Roles: viewer < operator < admin; worker for the sessions of workers alone.
+    Send the API key in the x-api-key header. The roles are viewer, operator and admin, in order of increasing
+    privilege. The worker role only allows a worker to connect to a coordinator. If no keys are configured, every
+    request has admin rights. All responses include the headers x-request-id and x-perun-node. Coordinator responses
+    also include x-perun-leader and x-perun-index.
 
-# Codes that any route may answer; or any that has this flag; `key`: a role; `write`: no GET; `state`: it needs the replicated state.
+# Error codes that are shared by a class of routes:
+#
+#   any      All routes.
+#   key      Routes that require an API key.
+#   state    Routes that use the replicated state.
+#   write    Routes that are rate limited.
+#   ROUTE_*  Routes that have this flag in routes.def.
 errors:
-  any: [invalid_request, invalid_parameter, request_timeout, length_required, body_too_large, url_too_long, headers_too_large, internal, overloaded,
-        shutting_down, forbidden]
+  any: [invalid_request, invalid_parameter, request_timeout, length_required, body_too_large, url_too_long,
+        headers_too_large, internal, overloaded, shutting_down, forbidden]
   key: [invalid_api_key, forbidden]
   state: [not_ready, not_leader, outcome_unknown]
   write: [rate_limited]
@@ -25,293 +41,466 @@ errors:
   ROUTE_STANDALONE: [managed]
 
 parameters:
-  active: {schema: boolean, description: only those that have not ended}
-  after: {schema: Count, description: "`count` of the last answer"}
-  consistency: {schema: {const: strong}, description: "the leader answers, after it has confirmed that it leads"}
-  counters: {schema: boolean, description: also what pipelines have counted, each second}
-  members: {schema: boolean, description: also the coordinators, each second}
-  ended: {schema: boolean, description: "the rest of `epoch`, which has ended here"}
-  epoch: {schema: Count, description: "`epoch` of the last answer"}
-  dry_run: {schema: boolean, description: "change nothing, and say what would change"}
-  fate: {schema: {pattern: "^(out|no|skip|held|rejected|failed)(,(out|no|skip|held|rejected|failed))*$"}, description: only inputs of these fates}
-  file: {schema: string, description: name of a file of the dashboard}
-  for: {schema: Count, description: "of a trace: seconds until it ends; else the epoch of the worker that asks"}
-  force: {schema: boolean, description: "now, whatever it costs"}
-  from: {schema: Count, description: byte to go on with}
-  group: {schema: string, description: name or id of a pipeline group}
-  id: {schema: string, description: "id, of a group also its name"}
-  kind: {schema: {enum: history_kind}, description: only events of this kind}
-  last: {schema: {type: integer, minimum: 1, maximum: LIMIT_PAGE_MAX}, description: "the newest so many, instead of the oldest"}
-  limit: {schema: {type: integer, minimum: 1, maximum: LIMIT_PAGE_MAX}, description: "entries of this page; default 50, of events 100"}
-  name: {schema: string, description: name of a connector}
-  node_id: {schema: {type: integer, minimum: 1}, description: number of a coordinator}
-  offset: {schema: Count, description: entries to leave out before}
-  operator: {schema: Count, description: only inputs that end or wait in this line of the program}
-  operators: {schema: {type: string, pattern: /}, description: "GROUP/PIPELINE: also what the operators of this one have counted, each second"}
-  payload: {schema: boolean, description: "with payloads and values; default: if the role is operator or more"}
-  pipeline: {schema: string, description: "name of an instance: px, or px#0 if it has replicas"}
-  rate: {schema: Count, description: at most so many inputs a second are shown}
-  since: {schema: Count, description: index of the last event that is known}
-  status: {schema: {enum: worker_status}, description: only workers of this status}
-  subject: {schema: string, description: "only events about this; about a group: also about its pipelines"}
-  ticket: {schema: string, description: given by a coordinator}
-  version: {schema: Count, description: "only this one, with its content"}
-  wait: {schema: {type: number, minimum: 0, maximum: 9}, description: seconds to wait for the effect; default 5}
-  # headers
-  idempotency-key: {schema: {pattern: "^[A-Za-z0-9._-]{1,128}$"}, description: a repetition with the same key gets the first answer again}
-  if-match: {schema: {pattern: '^("[0-9]+"|\*)$'}, description: 'version of the group in quotes, as `etag` had it: "3"'}
-  last-event-id: {schema: Count, description: as since}
-  x-perun-passphrase: {schema: {type: string, minLength: 8}, description: "with it secrets are in the backup, encrypted"}
+  active:
+    schema: boolean
+    description: Return only migrations that are in progress.
+  after:
+    schema: Count
+    description: The `count` from the previous response. Only newer inputs are returned.
+  consistency:
+    schema: {const: strong}
+    description: Request a strongly consistent read from the leader.
+  counters:
+    schema: boolean
+    description: Also send pipeline counters once per second.
+  members:
+    schema: boolean
+    description: Also send the list of coordinators once per second.
+  ended:
+    schema: boolean
+    description: Return the remaining inputs of an epoch that has ended on this worker.
+  epoch:
+    schema: Count
+    description: Epoch of the pipeline instance. For a trace, use the `epoch` from the previous response.
+  dry_run:
+    schema: boolean
+    description: Report the changes without applying them.
+  fate:
+    schema: {pattern: "^(out|no|skip|held|rejected|failed)(,(out|no|skip|held|rejected|failed))*$"}
+    description: Show only inputs with one of these comma-separated outcomes.
+  file:
+    schema: string
+    description: Name of a dashboard file.
+  for:
+    schema: Count
+    description: Duration of a trace in seconds. In requests between workers, the epoch of the requesting instance.
+  force:
+    schema: boolean
+    description: Remove a worker without draining it, or a coordinator without checking the quorum.
+  from:
+    schema: Count
+    description: Byte offset at which to resume the download.
+  group:
+    schema: string
+    description: Name or id of a pipeline group.
+  id:
+    schema: string
+    description: Id of the object. A pipeline group can also be identified by name.
+  kind:
+    schema: {enum: history_kind}
+    description: Return only events of this kind.
+  last:
+    schema: {type: integer, minimum: 1, maximum: LIMIT_PAGE_MAX}
+    description: Return this many of the newest events instead of starting with the oldest.
+  limit:
+    schema: {type: integer, minimum: 1, maximum: LIMIT_PAGE_MAX}
+    description: Page size. The default is 100 for events and 50 for other lists.
+  name:
+    schema: string
+    description: Name of a connector.
+  node_id:
+    schema: {type: integer, minimum: 1}
+    description: Node id of a coordinator.
+  offset:
+    schema: Count
+    description: Number of items to skip.
+  operator:
+    schema: Count
+    description: Show only inputs that stop or are buffered at this line of the program.
+  operators:
+    schema: {type: string, pattern: /}
+    description: Also send the operator statistics of this pipeline (GROUP/PIPELINE) once per second.
+  payload:
+    schema: boolean
+    description: Include payloads and field values. Enabled by default for the operator and admin roles.
+  pipeline:
+    schema: string
+    description: Name of a pipeline instance, such as `px`, or `px#0` for a replica.
+  rate:
+    schema: Count
+    description: Maximum number of inputs to show per second.
+  since:
+    schema: Count
+    description: Return only events after this index.
+  status:
+    schema: {enum: worker_status}
+    description: Return only workers with this status.
+  subject:
+    schema: string
+    description: Return only events about this object. For a group, events about its pipelines are included.
+  ticket:
+    schema: string
+    description: Token issued by a coordinator to authorize this request.
+  version:
+    schema: Count
+    description: Return only this version, including its spec.
+  wait:
+    schema: {type: number, minimum: 0, maximum: 9}
+    description: Seconds to wait for the change to take effect. The default is 5.
+  # Request headers
+  idempotency-key:
+    schema: {pattern: "^[A-Za-z0-9._-]{1,128}$"}
+    description: A retry with the same key returns the original response and does not repeat the operation.
+  if-match:
+    schema: {pattern: '^("[0-9]+"|\*)$'}
+    description: Expected version of the group, in quotes as in the `etag` header.
+  last-event-id:
+    schema: Count
+    description: Resume the stream after this index. Equivalent to `since`.
+  x-perun-passphrase:
+    schema: {type: string, minLength: 8}
+    description: Include secrets and encrypt the backup with this passphrase.
 
 coordinator:
-  health: {summary: How the cluster is; always 200, answers: {200: ClusterHealth}}
-  ready: {summary: "Can it answer reads?", answers: {200: Ready, 503: Ready}}
-  livez: {summary: "Does the process work?", answers: {200: Checks, 503: Checks}}
-  readyz: {summary: "Shall it get traffic?", answers: {200: Checks, 503: Checks}}
-  raft_metrics: {summary: Position in the replicated log, answers: {200: RaftMetrics}}
-  metrics_text: {summary: Figures of this process for Prometheus, answers: {200: text/plain}}
-  prometheus: {summary: The same as /metrics, answers: {200: text/plain}}
-  dashboard_moved: {summary: Leads to the dashboard, answers: {308: text/plain}}
-  dashboard: {summary: The dashboard, answers: {200: text/html, 304: text/html}}
-  dashboard_file: {summary: A file of the dashboard, answers: {200: "*/*", 304: "*/*"}, errors: [not_found]}
-  openapi: {summary: This API as OpenAPI, answers: {200: application/json}}
+  health: {summary: Get cluster health (always returns 200), responses: {200: ClusterHealth}}
+  ready: {summary: Check whether the coordinator can serve reads, responses: {200: Ready, 503: Ready}}
+  livez: {summary: Check liveness, responses: {200: Checks, 503: Checks}}
+  readyz: {summary: Check readiness for traffic, responses: {200: Checks, 503: Checks}}
+  raft_metrics: {summary: Get the Raft role and log position, responses: {200: RaftMetrics}}
+  metrics_text: {summary: Get Prometheus metrics, responses: {200: text/plain}}
+  prometheus: {summary: Get Prometheus metrics (alias of /metrics), responses: {200: text/plain}}
+  dashboard_moved: {summary: Redirect to the dashboard, responses: {308: text/plain}}
+  dashboard: {summary: Get the dashboard page, responses: {200: text/html, 304: text/html}}
+  dashboard_file: {summary: Get a dashboard file, responses: {200: "*/*", 304: "*/*"}, errors: [not_found]}
+  openapi: {summary: Get the OpenAPI description, responses: {200: application/json}}
 
   worker_register:
-    summary: A worker without WebSocket registers
+    summary: Register a worker over REST
     request: {wire: identity, required: [address, capacity]}
-    answers: {201: {wire: welcome, properties: {worker_id: string, status: {const: registered}}}}
+    responses: {201: {wire: welcome, properties: {worker_id: string, status: {const: registered}}}}
     errors: [stale_incarnation, worker_in_use, worker_deleted, not_leader, outcome_unknown]
   worker_heartbeat:
-    summary: Heartbeat of a worker without WebSocket
+    summary: Send a worker heartbeat over REST
     request: {wire: heartbeat}
-    answers: {200: {wire: answer, properties: {acknowledged: {const: true}}}}
+    responses: {200: {wire: answer, properties: {acknowledged: {const: true}}}}
     errors: [worker_not_found, worker_deleted]
-  workers_list: {summary: Workers, answers: {200: {page: workers, of: Worker}}}
-  worker_get: {summary: A worker, answers: {200: Worker}, errors: [worker_not_found]}
+  workers_list: {summary: List workers, responses: {200: {page: workers, of: Worker}}}
+  worker_get: {summary: Get a worker, responses: {200: Worker}, errors: [worker_not_found]}
   worker_delete:
-    summary: Removes a worker; its pipelines move away first
-    answers:
+    summary: Drain and delete a worker
+    responses:
       200: {properties: {deleted: {const: true}}}
       202: {properties: {deleted: {const: false}, status: {const: draining}, pipelines_left: integer}}
     errors: [worker_not_found]
   worker_drain:
-    summary: Moves all pipelines away from a worker
+    summary: Migrate all pipelines off a worker
     request: {properties: {timeout_secs: [number, "null"]}, optional: [timeout_secs]}
-    answers:
+    responses:
       200: {properties: {worker_id: string, pipelines_migrated: integer, status: {const: drained}}}
-      202: {properties: {worker_id: string, pipelines_migrated: integer, status: {const: draining}, pipelines_left: integer}}
+      202:
+        properties: {worker_id: string, pipelines_migrated: integer, status: {const: draining}, pipelines_left: integer}
     errors: [worker_not_found]
-  worker_undrain: {summary: A drained worker gets pipelines again, answers: {200: Worker}, errors: [worker_not_found]}
+  worker_undrain:
+    summary: Allow a drained worker to receive pipelines again
+    responses: {200: Worker}
+    errors: [worker_not_found]
 
   group_create:
-    summary: Deploys a pipeline group
+    summary: Create a pipeline group
     request: Spec
-    answers: {200: Group, 201: Group}
+    responses: {200: Group, 201: Group}
     errors: [group_exists, superseded, invalid_spec, invalid_vpl, no_workers_available]
-  groups_list: {summary: Pipeline groups, answers: {200: {page: pipeline_groups, of: Group}}}
-  group_get: {summary: A pipeline group, answers: {200: Group}, errors: [group_not_found]}
+  groups_list: {summary: List pipeline groups, responses: {200: {page: pipeline_groups, of: Group}}}
+  group_get: {summary: Get a pipeline group, responses: {200: Group}, errors: [group_not_found]}
   group_put:
-    summary: Updates a pipeline group, or creates it
+    summary: Create or update a pipeline group
     headers: [if-match]
-    request: SpecOfPath
-    answers: {200: [Group, Plan], 201: Group}
+    request: SpecUpdate
+    responses: {200: [Group, Plan], 201: Group}
     errors: [superseded, version_mismatch, invalid_spec, invalid_vpl]
   group_delete:
-    summary: Removes a pipeline group
+    summary: Delete a pipeline group
     headers: [if-match]
-    answers: {200: {properties: {torn_down: {const: true}}}}
+    responses: {200: {properties: {torn_down: {const: true}}}}
     errors: [group_not_found, version_mismatch]
-  group_history: {summary: Versions of a pipeline group, answers: {200: [Versions, Version]}, errors: [group_not_found, version_not_found]}
+  group_history:
+    summary: List the versions of a pipeline group
+    responses: {200: [Versions, Version]}
+    errors: [group_not_found, version_not_found]
   group_rollback:
-    summary: Makes an earlier version the newest
+    summary: Roll a pipeline group back to an earlier version
     headers: [if-match]
     request: {properties: {version: integer}, additionalProperties: true}
-    answers: {200: Group}
+    responses: {200: Group}
     errors: [group_not_found, version_not_found, superseded, version_mismatch, invalid_spec, invalid_vpl]
   group_inject:
-    summary: Gives an event to a pipeline of the group
+    summary: Inject an event into a pipeline group
     request: Event
-    answers: {200: {properties: {routed_to: string, worker_id: string, worker_response: Injected}}}
+    responses: {200: {properties: {routed_to: string, worker_id: string, worker_response: InjectionResult}}}
     errors: [group_not_found, routing_failed]
   group_inject_batch:
-    summary: Gives many events to the pipelines of the group
+    summary: Inject a batch of events into a pipeline group
     request: {properties: {events: {items: Event}, events_text: string}, optional: [events, events_text]}
-    answers:
+    responses:
       200:
-        properties: {events_sent: integer, events_failed: integer, output_events: {items: FlatEvent}, errors: {items: string}, processing_time_us: integer}
+        properties:
+          events_sent: integer
+          events_failed: integer
+          output_events: {items: FlatEvent}
+          errors: {items: string}
+          processing_time_us: integer
     errors: [group_not_found, invalid_events, routing_failed]
   validate:
-    summary: Compiles a program and stores nothing
+    summary: Validate a program without deploying it
     request: {properties: {source: string, against: string}, optional: [against], additionalProperties: true}
-    answers: {200: {properties: {valid: boolean, diagnostics: {items: Diagnostic}}}}
+    responses: {200: {properties: {valid: boolean, diagnostics: {items: Diagnostic}}}}
     errors: [pipeline_not_found, invalid_spec]
   explain:
-    summary: Says what a group would change and where it would go
+    summary: Preview the changes and placements of a deployment
     request: Spec
-    answers: {200: Plan}
+    responses: {200: Plan}
     errors: [invalid_spec, invalid_vpl]
   trial:
-    summary: "What a program would do with some events; nothing is published"
+    summary: Run a program on sample events without publishing outputs
     request:
       properties: {source: string, against: string, events: [{items: Message}, {const: live}]}
       optional: [against]
-    answers:
-      200: {properties: {after: Trial, before: [Trial, "null"], live: {properties: {events: {items: Message}, too_long: Count}}}, optional: [live]}
+    responses:
+      200:
+        properties:
+          after: Trial
+          before: [Trial, "null"]
+          live: {properties: {events: {items: Message}, too_long: Count}}
+        optional: [live]
     errors: [pipeline_not_found, invalid_events, routing_failed]
 
-  topology: {summary: Who runs what, answers: {200: Topology}}
+  topology: {summary: Get the placement of all pipelines, responses: {200: Topology}}
   rebalance:
-    summary: Spreads pipelines evenly over the workers
+    summary: Distribute pipelines evenly across the workers
     request: {properties: {}, additionalProperties: true}
-    answers: {200: {properties: {migrations_started: integer, migration_ids: {items: string}}}}
-  pipeline_get: {summary: "A pipeline, and what its operators remember", answers: {200: Pipeline}, errors: [group_not_found, pipeline_not_found]}
+    responses: {200: {properties: {migrations_started: integer, migration_ids: {items: string}}}}
+  pipeline_get:
+    summary: Get a pipeline and its operator statistics
+    responses: {200: Pipeline}
+    errors: [group_not_found, pipeline_not_found]
   pipeline_trace:
-    summary: What becomes of the inputs of a pipeline, and why
-    answers: {200: text/event-stream}
+    summary: Stream the inputs of a pipeline and their outcomes
+    responses: {200: text/event-stream}
     errors: [group_not_found, pipeline_not_found]
   pipeline_operators:
-    summary: The program of a pipeline, with places and counts of its operators
-    answers: {200: Operators}
+    summary: List the operators of a pipeline with source positions and event counts
+    responses: {200: Operators}
     errors: [group_not_found, pipeline_not_found]
   pipeline_checkpoint:
-    summary: What a pipeline remembers now
-    answers: {200: Checkpoint}
+    summary: Take a checkpoint of a pipeline's state
+    responses: {200: Checkpoint}
     errors: [group_not_found, pipeline_not_found, routing_failed]
   migrate:
-    summary: Moves a pipeline to another worker
+    summary: Migrate a pipeline to another worker
     request: {properties: {target_worker_id: string}, additionalProperties: true}
-    answers:
+    responses:
       200: {properties: {migration_id: "null", pipeline: string, group_id: string, status: {const: unchanged}}}
       202: {properties: {migration_id: string, pipeline: string, group_id: [string, "null"], status: {const: started}}}
-    errors: [group_not_found, pipeline_not_found, worker_not_found, worker_draining, worker_not_ready, worker_full, move_in_progress]
+    errors: [group_not_found, pipeline_not_found, worker_not_found, worker_draining, worker_not_ready, worker_full,
+             move_in_progress]
   release:
-    summary: Ends the quarantine of a pipeline
-    answers: {200: {properties: {pipeline: string, group_id: string, status: {enum: instance_status}}}}
+    summary: Release a pipeline from quarantine
+    responses: {200: {properties: {pipeline: string, group_id: string, status: {enum: instance_status}}}}
     errors: [group_not_found, pipeline_not_found]
-  migrations_list: {summary: "Migrations, newest first", answers: {200: {page: migrations, of: Migration}}}
-  migration_get: {summary: A migration, answers: {200: Migration}, errors: [migration_not_found]}
+  migrations_list: {summary: List migrations (newest first), responses: {200: {page: migrations, of: Migration}}}
+  migration_get: {summary: Get a migration, responses: {200: Migration}, errors: [migration_not_found]}
 
-  connectors_list: {summary: Connectors, answers: {200: {page: connectors, of: Connector}}}
-  connector_get: {summary: A connector, answers: {200: Connector}, errors: [connector_not_found]}
+  connectors_list: {summary: List connectors, responses: {200: {page: connectors, of: Connector}}}
+  connector_get: {summary: Get a connector, responses: {200: Connector}, errors: [connector_not_found]}
   connector_create:
-    summary: Creates a connector
+    summary: Create a connector
     request: ConnectorSpec
-    answers: {200: Connector, 201: Connector}
+    responses: {200: Connector, 201: Connector}
     errors: [connector_validation, connector_exists, superseded]
   connector_put:
-    summary: Changes a connector; pipelines that use it are updated
-    request: ConnectorSpecOfPath
-    answers: {200: ChangedConnector}
+    summary: Update a connector and the pipelines that use it
+    request: ConnectorSpecUpdate
+    responses: {200: ChangedConnector}
     errors: [connector_validation, connector_not_found, superseded]
   connector_delete:
-    summary: Removes a connector that no group uses
-    answers: {200: {properties: {deleted: {const: true}}}}
+    summary: Delete an unused connector
+    responses: {200: {properties: {deleted: {const: true}}}}
     errors: [connector_not_found, connector_in_use]
 
   members_list:
-    summary: Coordinators
-    answers:
+    summary: List coordinators
+    responses:
       200:
-        properties: {members: {items: Member}, total: integer, leader_id: [integer, "null"], term: integer, quorum: integer, failures_tolerated: integer}
-  member_get: {summary: A coordinator, answers: {200: Member}, errors: [member_not_found]}
+        properties:
+          members: {items: Member}
+          total: integer
+          leader_id: [integer, "null"]
+          term: integer
+          quorum: integer
+          failures_tolerated: integer
+  member_get: {summary: Get a coordinator, responses: {200: Member}, errors: [member_not_found]}
   member_add:
-    summary: Takes a coordinator into the group
+    summary: Add a coordinator to the Raft cluster
     request:
-      properties: {address: string, node_id: {type: integer, minimum: 1, maximum: LIMIT_RAFT_NODES_MAX}, raft_address: string, spare: boolean}
+      properties:
+        address: string
+        node_id: {type: integer, minimum: 1, maximum: LIMIT_RAFT_NODES_MAX}
+        raft_address: string
+        spare: boolean
       optional: [node_id, raft_address, spare]
-    answers: {202: {properties: {<<: &place {node_id: integer, address: string, raft_address: string}, role: {const: spare}, members: {items: Place}}}}
+    responses:
+      202:
+        properties:
+          <<: &member_address {node_id: integer, address: string, raft_address: string}
+          role: {const: spare}
+          members: {items: MemberAddress}
     errors: [member_exists, no_raft_port]
-  member_promote: {summary: Lets a spare vote, answers: {200: Member}, errors: [member_not_found]}
+  member_promote: {summary: Promote a spare coordinator to voter, responses: {200: Member}, errors: [member_not_found]}
   member_remove:
-    summary: Removes a coordinator from the group
-    answers: {200: {properties: {removed: {const: true}}}}
+    summary: Remove a coordinator from the Raft cluster
+    responses: {200: {properties: {removed: {const: true}}}}
     errors: [member_not_found, quorum_at_risk]
   leader_transfer:
-    summary: Lets another coordinator lead
+    summary: Transfer leadership to another coordinator
     request: {properties: {node_id: [integer, "null"]}, optional: [node_id]}
-    answers: {200: {properties: {leader_id: integer, term: integer}}}
+    responses: {200: {properties: {leader_id: integer, term: integer}}}
     errors: [member_not_found, quorum_at_risk]
   raft:
-    summary: Who leads
-    answers:
+    summary: Get the current Raft leader and members
+    responses:
       200:
-        properties: {enabled: boolean, this_node_id: integer, leader_id: [integer, "null"], term: integer, commit_index: integer, nodes: {items: RaftNode}}
+        properties:
+          enabled: boolean
+          this_node_id: integer
+          leader_id: [integer, "null"]
+          term: integer
+          commit_index: integer
+          nodes: {items: RaftNode}
 
   events_list:
-    summary: The history
-    answers: {200: {properties: {events: {items: HistoryEvent}, next_since: integer, first_index: integer, last_index: integer, truncated: boolean}}}
-  events_stream: {summary: The history as it happens, headers: [last-event-id], answers: {200: text/event-stream}}
-  scaling_policy_get: {summary: The scaling policy, answers: {200: ScalingPolicy}}
-  scaling_policy_put: {summary: Sets the scaling policy, request: ScalingPolicyToSet, answers: {200: ScalingPolicy}, errors: [invalid_spec]}
-  scaling_get: {summary: Advice on the number of workers, answers: {200: ScalingAdvice}}
-  summary: {summary: Figures of the cluster, answers: {200: Summary}}
-  pipeline_metrics: {summary: Figures of each pipeline, answers: {200: {properties: {pipelines: {items: PipelineMetrics}}}}}
-  backup: {summary: The replicated state as a file, headers: [x-perun-passphrase], answers: {200: application/octet-stream}}
-  ws: {summary: WebSocket of a worker, answers: {101: null}, errors: [invalid_api_key, forbidden, not_leader, upgrade_required]}
+    summary: List history events
+    responses:
+      200:
+        properties:
+          events: {items: HistoryEvent}
+          next_since: integer
+          first_index: integer
+          last_index: integer
+          truncated: boolean
+  events_stream: {summary: Stream history events, headers: [last-event-id], responses: {200: text/event-stream}}
+  scaling_policy_get: {summary: Get the scaling policy, responses: {200: ScalingPolicy}}
+  scaling_policy_put:
+    summary: Set the scaling policy
+    request: ScalingPolicyUpdate
+    responses: {200: ScalingPolicy}
+    errors: [invalid_spec]
+  scaling_get: {summary: Get the recommended number of workers, responses: {200: ScalingAdvice}}
+  summary: {summary: Get cluster totals, responses: {200: Summary}}
+  pipeline_metrics:
+    summary: Get statistics for each pipeline
+    responses: {200: {properties: {pipelines: {items: PipelineMetrics}}}}
+  backup:
+    summary: Download a backup of the cluster state
+    headers: [x-perun-passphrase]
+    responses: {200: application/octet-stream}
+  ws:
+    summary: Open a worker's WebSocket control connection
+    responses: {101: null}
+    errors: [invalid_api_key, forbidden, not_leader, upgrade_required]
 
 worker:
-  worker_api_health: {summary: How the worker is, answers: {200: WorkerHealth}}
-  worker_api_ready: {summary: "Does it take pipelines?", answers: {200: WorkerReady, 503: WorkerNotReady}}
-  worker_api_livez: {summary: "Does the process work?", answers: {200: Checks, 503: Checks}}
-  worker_api_readyz: {summary: "Shall it get traffic?", answers: {200: Checks, 503: Checks}}
-  worker_api_metrics: {summary: Figures of this process for Prometheus, answers: {200: text/plain}}
-  worker_api_openapi: {summary: This API as OpenAPI, answers: {200: application/json}}
-  worker_api_pipelines_list: {summary: Pipelines of this worker, answers: {200: {page: pipelines, of: RunningPipeline}}}
+  worker_api_health: {summary: Get worker health, responses: {200: WorkerHealth}}
+  worker_api_ready:
+    summary: Check whether the worker can accept pipelines
+    responses: {200: WorkerReady, 503: WorkerNotReady}
+  worker_api_livez: {summary: Check liveness, responses: {200: Checks, 503: Checks}}
+  worker_api_readyz: {summary: Check readiness for traffic, responses: {200: Checks, 503: Checks}}
+  worker_api_metrics: {summary: Get Prometheus metrics, responses: {200: text/plain}}
+  worker_api_openapi: {summary: Get the OpenAPI description, responses: {200: application/json}}
+  worker_api_pipelines_list:
+    summary: List the pipelines on this worker
+    responses: {200: {page: pipelines, of: RunningPipeline}}
   worker_api_pipelines_create:
-    summary: Starts a pipeline
+    summary: Create a pipeline on a standalone worker
     request: {properties: {name: string, source: string}, additionalProperties: true}
-    answers: {200: StartedPipeline, 201: StartedPipeline}
+    responses: {200: StartedPipeline, 201: StartedPipeline}
     errors: [pipeline_exists, pipeline_not_found, invalid_vpl, invalid_spec]
-  worker_api_pipeline_get: {summary: A pipeline, answers: {200: RunningPipeline}, errors: [pipeline_not_found]}
-  worker_api_pipeline_delete: {summary: Ends a pipeline, answers: {200: {properties: {deleted: {const: true}}}}, errors: [pipeline_not_found]}
+  worker_api_pipeline_get: {summary: Get a pipeline, responses: {200: RunningPipeline}, errors: [pipeline_not_found]}
+  worker_api_pipeline_delete:
+    summary: Delete a pipeline on a standalone worker
+    responses: {200: {properties: {deleted: {const: true}}}}
+    errors: [pipeline_not_found]
   worker_api_pipeline_reload:
-    summary: Gives a pipeline another program
+    summary: Replace a pipeline's program on a standalone worker
     request: {properties: {source: string}, additionalProperties: true}
-    answers: {200: {properties: {reloaded: {const: true}}}}
+    responses: {200: {properties: {reloaded: {const: true}}}}
     errors: [pipeline_not_found, invalid_vpl, invalid_spec]
-  worker_api_pipeline_event: {summary: Gives an event to a pipeline, request: Event, answers: {200: Injected}, errors: [pipeline_not_found, not_ready]}
-  worker_api_pipeline_events:
-    summary: Gives many events to a pipeline
-    request: {properties: {events: {items: [Event, {description: "what is no event is left out, and not counted in `accepted`"}]}}}
-    answers: {200: {properties: {accepted: integer, output_events: {items: FlatEvent}, processing_time_us: integer}}}
+  worker_api_pipeline_event:
+    summary: Inject an event into a pipeline
+    request: Event
+    responses: {200: InjectionResult}
     errors: [pipeline_not_found, not_ready]
-  worker_api_pipeline_checkpoint: {summary: What a pipeline remembers now, answers: {200: Checkpoint}, errors: [pipeline_not_found, not_ready]}
+  worker_api_pipeline_events:
+    summary: Inject a batch of events into a pipeline
+    request:
+      properties:
+        events: {items: [Event, {description: "Invalid events are skipped and are not counted in `accepted`."}]}
+    responses: {200: {properties: {accepted: integer, output_events: {items: FlatEvent}, processing_time_us: integer}}}
+    errors: [pipeline_not_found, not_ready]
+  worker_api_pipeline_checkpoint:
+    summary: Take a checkpoint of a pipeline's state
+    responses: {200: Checkpoint}
+    errors: [pipeline_not_found, not_ready]
   worker_api_pipeline_restore:
-    summary: Lets a pipeline go on with what another one remembered
+    summary: Restore a pipeline's state from a checkpoint
     request: {properties: {checkpoint: CheckpointState}, additionalProperties: true}
-    answers: {200: {properties: {pipeline_id: string, restored: {const: true}, events_restored: integer}}}
+    responses: {200: {properties: {pipeline_id: string, restored: {const: true}, events_restored: integer}}}
     errors: [pipeline_not_found, invalid_checkpoint, not_ready]
   worker_api_pipeline_state:
-    summary: "Between workers: what a pipeline remembered when it stopped here"
-    answers: {200: application/octet-stream}
+    summary: Download the state of a stopped pipeline (used between workers)
+    responses: {200: application/octet-stream}
     errors: [invalid_api_key, pipeline_not_found, state_given, not_ready]
   worker_api_pipeline_standby:
-    summary: "Between workers: the inputs of a pipeline, for its standby"
-    answers: {101: null}
+    summary: Open a replication connection to a standby (used between workers)
+    responses: {101: null}
     errors: [invalid_api_key, pipeline_not_found, upgrade_required, not_ready]
-  worker_api_pipeline_metrics: {summary: Figures of a pipeline, answers: {200: Numbers}, errors: [pipeline_not_found]}
+  worker_api_pipeline_metrics:
+    summary: Get pipeline statistics
+    responses: {200: PipelineStatistics}
+    errors: [pipeline_not_found]
   worker_api_pipeline_trace:
-    summary: "What becomes of the inputs of a pipeline, and why"
-    answers: {200: Trace}
+    summary: Poll the traced inputs of a pipeline and their outcomes
+    responses: {200: Trace}
     errors: [pipeline_not_found, not_ready]
-  worker_api_pipeline_logs: {summary: Outputs of a pipeline as they come, answers: {200: text/event-stream}, errors: [pipeline_not_found]}
+  worker_api_pipeline_logs:
+    summary: Stream the outputs of a pipeline
+    responses: {200: text/event-stream}
+    errors: [pipeline_not_found]
 
 schemas:
   Time: {type: string, format: date-time}
   Count: {type: integer, minimum: 0}
   Error:
     properties:
-      {error: string, code: string, request_id: string, diagnostics: {items: Diagnostic}, pipeline: string, used_by: {items: string},
-       migration_id: [string, "null"], current_version: [integer, "null"], limit_bytes: integer, retry_after_seconds: integer}
+      error: string
+      code: string
+      request_id: string
+      diagnostics: {items: Diagnostic}
+      pipeline: string
+      used_by: {items: string}
+      migration_id: [string, "null"]
+      current_version: [integer, "null"]
+      limit_bytes: integer
+      retry_after_seconds: integer
     optional: [diagnostics, pipeline, used_by, migration_id, current_version, limit_bytes, retry_after_seconds]
   Diagnostic:
-    properties: {code: string, severity: {enum: [error, warning, info]}, line: integer, column: integer, end_column: integer, message: string, hint: string,
-      fix: {properties: {from: integer, to: integer, text: string}}, pipeline: string}
+    properties:
+      code: string
+      severity: {enum: [error, warning, info]}
+      line: integer
+      column: integer
+      end_column: integer
+      message: string
+      hint: string
+      fix: {properties: {from: integer, to: integer, text: string}}
+      pipeline: string
     optional: [code, end_column, hint, fix, pipeline]
   Page: {properties: {total: integer, limit: integer, offset: integer, has_more: boolean}}
 
-  # ---- health ----
-  Ready: {properties: {status: {enum: [ready, not_ready]}, role: {const: coordinator}, reason: string}, optional: [reason]}
+  # Health
+  Ready:
+    properties: {status: {enum: [ready, not_ready]}, role: {const: coordinator}, reason: string}
+    optional: [reason]
   Checks:
     properties:
       status: {enum: [ok, failed, ready, not_ready]}
@@ -334,9 +523,19 @@ schemas:
       last_health_sweep: [{properties: {workers_checked: integer, workers_marked_unhealthy: integer}}, "null"]
   WorkerHealth:
     properties:
-      {status: {const: healthy}, uptime_seconds: number, version: string, worker_id: string, coordinator: [string, "null"], transport: {enum: worker_transport}}
+      status: {const: healthy}
+      uptime_seconds: number
+      version: string
+      worker_id: string
+      coordinator: [string, "null"]
+      transport: {enum: worker_transport}
   WorkerReady:
-    properties: {status: {const: ready}, engine_loaded: {const: true}, streams_count: integer, events_processed: integer, output_events_emitted: integer}
+    properties:
+      status: {const: ready}
+      engine_loaded: {const: true}
+      streams_count: integer
+      events_processed: integer
+      output_events_emitted: integer
   WorkerNotReady: {properties: {status: {const: not_ready}, engine_loaded: {const: false}, reason: string}}
   RaftMetrics:
     properties:
@@ -344,13 +543,14 @@ schemas:
       state: {enum: [Leader, Follower, Candidate, Learner, Shutdown]}
       current_term: integer
       current_leader: [integer, "null"]
-      last_applied: [{properties: {leader_id: {properties: {term: integer, node_id: [integer, "null"]}}, index: integer}}, "null"]
+      last_applied: [{properties: {leader_id: {properties: {term: integer, node_id: [integer, "null"]}},
+                     index: integer}}, "null"]
       last_log_index: [integer, "null"]
       membership: string
       commit_index: integer
       snapshot_index: integer
 
-  # ---- workers ----
+  # Workers
   Worker:
     properties:
       id: string
@@ -373,7 +573,7 @@ schemas:
       version: [string, "null"]
       registered_at: Time
 
-  # ---- pipeline groups ----
+  # Pipeline groups
   Spec: &spec
     properties: &spec_properties
       name: &name {pattern: "^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$"}
@@ -381,7 +581,7 @@ schemas:
       routes: [{items: Route, maxItems: LIMIT_ROUTES_PER_GROUP_MAX}, "null"]
       dead_letter: [{properties: {connector: string, topic: string}}, "null"]
     optional: [routes, dead_letter]
-  SpecOfPath: {properties: *spec_properties, optional: [name, routes, dead_letter]}
+  SpecUpdate: {properties: *spec_properties, optional: [name, routes, dead_letter]}
   SpecPipeline:
     properties:
       name: *name
@@ -421,22 +621,55 @@ schemas:
       has_state: boolean
       states_lost: integer
       standby: [Standby, "null"]
-  Pipeline: {properties: {<<: *placement, group: string, events_late: [integer, "null"], operators_total: [integer, "null"],
-    operators: [{items: Operator}, "null"]}}
+  Pipeline:
+    properties:
+      <<: *placement
+      group: string
+      events_late: [integer, "null"]
+      operators_total: [integer, "null"]
+      operators: [{items: Operator}, "null"]
   Operator:
     properties:
-      {stream: string, operator: string, position: integer, line: integer, condition: string, events_in: integer, events_out: integer,
-       partitions: integer, state_bytes: integer, evicted: integer, late: integer}
+      stream: string
+      operator: string
+      position: integer
+      line: integer
+      condition: string
+      events_in: integer
+      events_out: integer
+      partitions: integer
+      state_bytes: integer
+      evicted: integer
+      late: integer
     optional: [condition]
-  Operators: {properties: {version: integer, source: string, operators: {items: PlacedOperator}, operators_total: integer, diagnostics: {items: Diagnostic}}}
-  PlacedOperator:
+  Operators:
     properties:
-      {id: integer, stream: string, name: string, position: integer, line: integer, column: integer, end_line: integer, end_column: integer,
-       in: [integer, "null"], out: [integer, "null"]}
+      version: integer
+      source: string
+      operators: {items: OperatorLocation}
+      operators_total: integer
+      diagnostics: {items: Diagnostic}
+  OperatorLocation:
+    properties:
+      id: integer
+      stream: string
+      name: string
+      position: integer
+      line: integer
+      column: integer
+      end_line: integer
+      end_column: integer
+      in: [integer, "null"]
+      out: [integer, "null"]
   Standby: {properties: {worker_id: [string, "null"], in_sync: boolean, reason: [string, "null"]}}
   Rollout:
     properties:
-      {version: integer, state: {enum: rollout_state}, done: integer, total: integer, failed_pipeline: [string, "null"], error: [string, "null"]}
+      version: integer
+      state: {enum: rollout_state}
+      done: integer
+      total: integer
+      failed_pipeline: [string, "null"]
+      error: [string, "null"]
   Versions: {properties: {name: string, current: integer, versions: {items: Version}}}
   Version:
     properties:
@@ -450,14 +683,25 @@ schemas:
     optional: [spec]
   Plan:
     properties:
-      {version: integer, changes: boolean, compares_passwords: boolean, pipelines: {items: PlannedChange}, feasible: boolean,
-       placements: {items: PlannedPlacement}, diagnostics: {items: Diagnostic}}
+      version: integer
+      changes: boolean
+      compares_passwords: boolean
+      pipelines: {items: PlannedChange}
+      feasible: boolean
+      placements: {items: PlannedPlacement}
+      diagnostics: {items: Diagnostic}
   PlannedChange:
     properties:
-      {name: string, change: [{enum: [new, program, settings, connector, gone]}, "null"], restarts: boolean, moves: boolean, has_state: boolean,
-       keeps_state: boolean, worker_id: [string, "null"]}
+      name: string
+      change: [{enum: [new, program, settings, connector, gone]}, "null"]
+      restarts: boolean
+      moves: boolean
+      has_state: boolean
+      keeps_state: boolean
+      worker_id: [string, "null"]
     optional: [restarts, moves, has_state, keeps_state, worker_id]
-  PlannedPlacement: {properties: {pipeline_name: string, worker_id: string, reason: string, candidates: {items: Candidate}}}
+  PlannedPlacement:
+    properties: {pipeline_name: string, worker_id: string, reason: string, candidates: {items: Candidate}}
   Candidate:
     properties:
       worker_id: string
@@ -467,13 +711,38 @@ schemas:
       reason: string
   Topology:
     properties:
-      workers: {items: {properties: {id: string, address: [string, "null"], status: {enum: worker_status}, pipeline_groups: {items: string}}}}
-      routes: {items: {properties: {source_worker: string, source_pipeline: string, target_worker: string, target_pipeline: string, route_type: string}}}
-      groups: {items: {properties: {group_id: string, group_name: string, routes: {items: Route}, pipelines: {items: TopologyPipeline}}}}
+      workers:
+        items:
+          properties:
+            id: string
+            address: [string, "null"]
+            status: {enum: worker_status}
+            pipeline_groups: {items: string}
+      routes:
+        items:
+          properties:
+            source_worker: string
+            source_pipeline: string
+            target_worker: string
+            target_pipeline: string
+            route_type: string
+      groups:
+        items:
+          properties:
+            group_id: string
+            group_name: string
+            routes: {items: Route}
+            pipelines: {items: TopologyPipeline}
   TopologyPipeline:
     properties:
-      {name: string, worker_id: string, worker_address: string, pipeline_id: string, status: {enum: instance_status}, epoch: integer, error: [string, "null"],
-       standby: [Standby, "null"]}
+      name: string
+      worker_id: string
+      worker_address: string
+      pipeline_id: string
+      status: {enum: instance_status}
+      epoch: integer
+      error: [string, "null"]
+      standby: [Standby, "null"]
   Migration:
     properties:
       id: string
@@ -489,10 +758,10 @@ schemas:
       created_at: Time
       finished_at: [Time, "null"]
 
-  # ---- events ----
+  # Events
   Event: {properties: {event_type: {type: string, minLength: 1}, fields: [object, "null"]}, optional: [fields]}
   FlatEvent: {properties: {event_type: string}, additionalProperties: true}
-  Injected: {properties: {accepted: boolean, reason: string, output_events: {items: Event}}, optional: [reason]}
+  InjectionResult: {properties: {accepted: boolean, reason: string, output_events: {items: Event}}, optional: [reason]}
   HistoryEvent:
     properties:
       index: integer
@@ -505,8 +774,14 @@ schemas:
       node: integer
       request_id: [string, "null"]
 
-  # ---- connectors ----
-  Connector: {properties: &connector {name: string, connector_type: string, params: {additionalProperties: string}, description: string}, optional: [description]}
+  # Connectors
+  Connector:
+    properties: &connector
+      name: string
+      connector_type: string
+      params: {additionalProperties: string}
+      description: string
+    optional: [description]
   ChangedConnector:
     properties:
       <<: *connector
@@ -520,13 +795,13 @@ schemas:
       params: [{additionalProperties: [string, number, boolean, "null"]}, "null"]
       description: [string, "null"]
     optional: [params, description]
-  ConnectorSpecOfPath: {properties: *connector_spec, optional: [name, params, description]}
+  ConnectorSpecUpdate: {properties: *connector_spec, optional: [name, params, description]}
 
-  # ---- coordinators ----
-  Place: {properties: *place}
+  # Coordinators
+  MemberAddress: {properties: *member_address}
   Member:
     properties:
-      <<: *place
+      <<: *member_address
       role: {enum: [voter, spare]}
       is_leader: boolean
       status: {enum: [HEALTHY, CATCHING_UP, UNREACHABLE]}
@@ -534,9 +809,10 @@ schemas:
       lag: [integer, "null"]
       last_contact_ms: [integer, "null"]
       version: [string, "null"]
-  RaftNode: {properties: {id: integer, address: [string, "null"], role: {enum: [leader, follower, unknown]}, is_current: boolean}}
+  RaftNode:
+    properties: {id: integer, address: [string, "null"], role: {enum: [leader, follower, unknown]}, is_current: boolean}
 
-  # ---- figures ----
+  # Statistics and scaling
   Summary:
     properties:
       total_workers: integer
@@ -574,42 +850,90 @@ schemas:
       connector_health: {items: ConnectorHealth}
   ConnectorHealth:
     properties:
-      {connector_name: string, connector_type: string, connected: boolean, last_error: [string, "null"], messages_received: integer,
-       seconds_since_last_message: integer, outputs_lack: string}
+      connector_name: string
+      connector_type: string
+      connected: boolean
+      last_error: [string, "null"]
+      messages_received: integer
+      seconds_since_last_message: integer
+      outputs_lack: string
     optional: [outputs_lack]
   ScalingPolicy:
     properties: &scaling_policy
-      {min_workers: integer, max_workers: integer, up_threshold: number, down_threshold: number, cooldown_secs: integer, webhook_url: [string, "null"]}
-  ScalingPolicyToSet: {properties: *scaling_policy, optional: [webhook_url], additionalProperties: true}
+      min_workers: integer
+      max_workers: integer
+      up_threshold: number
+      down_threshold: number
+      cooldown_secs: integer
+      webhook_url: [string, "null"]
+  ScalingPolicyUpdate: {properties: *scaling_policy, optional: [webhook_url], additionalProperties: true}
   ScalingAdvice:
     properties:
-      {action: {enum: scaling_action}, current_workers: integer, target_workers: integer, reason: string, avg_pipelines_per_worker: number,
-       total_pipelines: integer, timestamp: Time}
+      action: {enum: scaling_action}
+      current_workers: integer
+      target_workers: integer
+      reason: string
+      avg_pipelines_per_worker: number
+      total_pipelines: integer
+      timestamp: Time
 
-  # ---- what a worker answers ----
+  # Worker API
   RunningPipeline:
     properties:
-      {id: string, name: string, status: {enum: run_state}, source: string, uptime_secs: integer, group: [string, "null"], epoch: integer, error: [string, "null"]}
+      id: string
+      name: string
+      status: {enum: run_state}
+      source: string
+      uptime_secs: integer
+      group: [string, "null"]
+      epoch: integer
+      error: [string, "null"]
   StartedPipeline: {properties: {id: string, name: string, status: {enum: run_state}}}
-  Numbers:
+  PipelineStatistics:
     properties:
-      {pipeline_id: string, events_processed: integer, output_events_emitted: integer, events_filtered: integer, events_late: integer, errors: integer,
-       dead_lettered: integer, operators_total: integer, operators: {items: Operator}}
+      pipeline_id: string
+      events_processed: integer
+      output_events_emitted: integer
+      events_filtered: integer
+      events_late: integer
+      errors: integer
+      dead_lettered: integer
+      operators_total: integer
+      operators: {items: Operator}
   Checkpoint: {properties: {pipeline_id: string, checkpoint: CheckpointState, events_processed: integer}}
   CheckpointState: {properties: {version: integer, events_processed: integer, state: string}}
   Trace:
     properties:
-      {worker_id: string, epoch: integer, count: integer, events_in: integer, events_passed: integer, events_filtered: integer, events_rejected: integer,
-       events_failed: integer, fates: {additionalProperties: Count}, inputs: {items: TracedInput}}
+      worker_id: string
+      epoch: integer
+      count: integer
+      events_in: integer
+      events_passed: integer
+      events_filtered: integer
+      events_rejected: integer
+      events_failed: integer
+      fates: {additionalProperties: Count}
+      inputs: {items: TracedInput}
   Message: {properties: {topic: string, payload: string}, additionalProperties: true}
-  Trial: {properties: {valid: boolean, diagnostics: {items: Diagnostic}, results: {items: TriedEvent}, left_out: Count}}
-  TriedEvent:
+  Trial:
+    properties: {valid: boolean, diagnostics: {items: Diagnostic}, results: {items: TrialResult}, left_out: Count}
+  TrialResult:
     properties:
       message: Count
       fate: {enum: [out, "no", skip, held, rejected, failed]}
       operator: [integer, "null"]
       text: string
-      reasons: {items: {properties: {stream: string, line: integer, fate: string, text: string, rule: string, field: string, value: number}, optional: [field, value]}}
+      reasons:
+        items:
+          properties:
+            stream: string
+            line: integer
+            fate: string
+            text: string
+            rule: string
+            field: string
+            value: number
+          optional: [field, value]
       outputs: {items: string}
       payloads: {items: string}
   TracedInput:
@@ -622,5 +946,15 @@ schemas:
       operator: [integer, "null"]
       rule: string
       text: string
-      reasons: {items: {properties: {stream: string, line: integer, fate: string, text: string, rule: string, field: string, value: number}, optional: [field, value]}}
+      reasons:
+        items:
+          properties:
+            stream: string
+            line: integer
+            fate: string
+            text: string
+            rule: string
+            field: string
+            value: number
+          optional: [field, value]
       outputs: {items: string}

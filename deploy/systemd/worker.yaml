@@ -1,8 +1,8 @@
-# perun server, a worker. Each line is a flag without its dashes: `perun server --help` has all of them.
-# systemctl restart perun-worker
+# Worker configuration. Each key is a flag from `perun worker --help` without the leading dashes.
+# To apply changes, run: systemctl restart perun-worker
 
-coordinator: [http://127.0.0.1:9100]     # one or more of them
-bind: 127.0.0.1                          # others than this machine: 0.0.0.0
+coordinator: [http://127.0.0.1:9100]  # One or more coordinator URLs.
+bind: 127.0.0.1  # Use 0.0.0.0 to accept connections from other machines.
 port: 9000
 # worker-id: press-line-1                # default: generated at the first start and stored in state-dir
 workdir: /var/lib/perun/worker

@@ -1,4 +1,4 @@
-# Scrapes every coordinator and worker of the compose file by service name; more workers: add their names here.
+# Scrapes the coordinators and workers in docker-compose.yml. If you add workers, add their service names here.
 global:
   scrape_interval: 2s
   evaluation_interval: 2s

@@ -1,4 +1,5 @@
-# What should wake somebody, and what should only be looked at. Every name is one of docs/api.md, section 4.2; what to do stands in the runbook.
+# Prometheus recording and alerting rules. Critical alerts need immediate action, and each alert links to a runbook. The
+# metrics are described in docs/reference/metrics.md.
 groups:
   - name: perun-recorded
     rules:
@@ -15,47 +16,47 @@ groups:
         for: 5s
         labels: { severity: critical }
         annotations:
-          summary: "No coordinator knows a leader: pipelines run on, but nothing can be deployed or moved."
-          runbook: docs/runbooks.md#perunnoleader
+          summary: "The cluster has no leader. Pipelines keep running, but deployments and failover are unavailable."
+          runbook: docs/operations/runbooks.md#perunnoleader
       - alert: PerunCoordinatorDown
         expr: up{job="coordinators"} == 0
         for: 15s
         labels: { severity: warning }
         annotations:
-          summary: "Coordinator {{ $labels.instance }} does not answer; the group tolerates fewer failures now."
-          runbook: docs/runbooks.md#peruncoordinatordown
+          summary: "Coordinator {{ $labels.instance }} is not responding, which reduces fault tolerance."
+          runbook: docs/operations/runbooks.md#peruncoordinatordown
       - alert: PerunCertificateExpires
         expr: perun_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "The {{ $labels.use }} certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}."
-          runbook: docs/runbooks.md#peruncertificateexpires
+          summary: "The {{ $labels.use }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          runbook: docs/operations/runbooks.md#peruncertificateexpires
       - alert: PerunLeaderChangesOften
         expr: increase(perun_cluster_raft_leader_changes_total[10m]) > 5
         labels: { severity: warning }
         annotations:
-          summary: "The leader changed {{ $value }} times in ten minutes on {{ $labels.instance }}: look at disks and network."
-          runbook: docs/runbooks.md#perunleaderchangesoften
+          summary: "The leader changed {{ $value }} times in ten minutes on {{ $labels.instance }}. Check disk and network latency."
+          runbook: docs/operations/runbooks.md#perunleaderchangesoften
       - alert: PerunPeerFarBehind
         expr: perun_cluster_raft_peer_lag_entries > 1000
         for: 30s
         labels: { severity: warning }
         annotations:
-          summary: "Peer {{ $labels.peer }} is {{ $value }} entries behind."
-          runbook: docs/runbooks.md#perunpeerfarbehind
+          summary: "Coordinator {{ $labels.peer }} is {{ $value }} log entries behind the leader."
+          runbook: docs/operations/runbooks.md#perunpeerfarbehind
       - alert: PerunSlowDisk
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(perun_cluster_raft_fsync_duration_seconds_bucket[1m]))) > 0.2
         for: 30s
         labels: { severity: warning }
         annotations:
-          summary: "One fsync in a hundred takes over 200 ms on {{ $labels.instance }}."
-          runbook: docs/runbooks.md#perunslowdisk
+          summary: "The p99 fsync latency exceeds 200 ms on {{ $labels.instance }}."
+          runbook: docs/operations/runbooks.md#perunslowdisk
       - alert: PerunDiskFull
         expr: perun_cluster_storage_bytes{kind="free"} < 1000000000
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left for its log; below 16 MiB nothing can be deployed."
-          runbook: docs/runbooks.md#perundiskfull
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk space. It rejects writes below 16 MiB."
+          runbook: docs/operations/runbooks.md#perundiskfull
   - name: perun-workers
     rules:
       - alert: PerunWorkerUnhealthy
@@ -63,59 +64,59 @@ groups:
         for: 10s
         labels: { severity: warning }
         annotations:
-          summary: "Worker {{ $labels.worker }} is lost; its pipelines run elsewhere."
-          runbook: docs/runbooks.md#perunworkerunhealthy
+          summary: "Worker {{ $labels.worker }} is unhealthy. Check that its pipelines have failed over."
+          runbook: docs/operations/runbooks.md#perunworkerunhealthy
       - alert: PerunWorkerFlapping
         expr: max by (worker) (perun_cluster_trouble{kind="worker_flapping"}) > 0
         for: 30s
         labels: { severity: warning }
         annotations:
-          summary: "Worker {{ $labels.worker }} is lost again and again and gets no new pipelines."
-          runbook: docs/runbooks.md#perunworkerflapping
+          summary: "Worker {{ $labels.worker }} keeps disconnecting and receives no new pipelines."
+          runbook: docs/operations/runbooks.md#perunworkerflapping
       - alert: PerunStandbyMissing
         expr: max by (group, pipeline) (perun_cluster_trouble{kind="standby_missing"}) > 0
         for: 60s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }} would lose what it remembers if its worker died; `perun get pipelines` says why."
-          runbook: docs/runbooks.md#perunstandbymissing
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }} has no standby to protect its state. Run `perun get pipelines` for the reason."
+          runbook: docs/operations/runbooks.md#perunstandbymissing
       - alert: PerunPipelineQuarantined
         expr: max by (group, pipeline) (perun_cluster_trouble{kind="quarantined"}) > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }} made workers run out of memory and is quarantined; change or release it."
-          runbook: docs/runbooks.md#perunpipelinequarantined
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }} is quarantined because its workers ran out of memory."
+          runbook: docs/operations/runbooks.md#perunpipelinequarantined
       - alert: PerunPipelineNotRunning
         expr: max by (group, pipeline) (perun_cluster_trouble{kind="not_running"}) > 0
         for: 10s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }} does not run; `perun get pipelines` says why."
-          runbook: docs/runbooks.md#perunpipelinenotrunning
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }} is not running. Run `perun get pipelines` for the reason."
+          runbook: docs/operations/runbooks.md#perunpipelinenotrunning
       - alert: PerunBrokerUnreachable
         expr: perun_pipeline_mqtt_connected == 0
         for: 10s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }} has no connection through {{ $labels.connector }}."
-          runbook: docs/runbooks.md#perunbrokerunreachable
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }} cannot reach the broker of connector {{ $labels.connector }}."
+          runbook: docs/operations/runbooks.md#perunbrokerunreachable
   - name: perun-data
     rules:
       - alert: PerunDeadLetters
         expr: sum by (group, pipeline) (increase(perun_pipeline_dead_lettered_total[5m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }} could not read {{ $value }} events."
-          runbook: docs/runbooks.md#perundeadletters
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }} could not parse {{ $value }} messages."
+          runbook: docs/operations/runbooks.md#perundeadletters
       - alert: PerunInputGaps
         expr: sum by (group, pipeline) (increase(perun_pipeline_input_gap_total[5m])) > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} events for {{ $labels.group }}/{{ $labels.pipeline }} were lost before they arrived: queue limits or a crash of the broker."
-          runbook: docs/runbooks.md#peruninputgaps
+          summary: "{{ $value }} events for {{ $labels.group }}/{{ $labels.pipeline }} were lost upstream. Check the broker for a full queue or a crash."
+          runbook: docs/operations/runbooks.md#peruninputgaps
       - alert: PerunPipelineErrors
         expr: sum by (group, pipeline, reason) (increase(perun_pipeline_errors_total[5m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: {{ $value }} errors of kind {{ $labels.reason }}."
-          runbook: docs/runbooks.md#perunpipelineerrors
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }} had {{ $value }} errors with reason {{ $labels.reason }}."
+          runbook: docs/operations/runbooks.md#perunpipelineerrors

@@ -1,7 +1,7 @@
 apiVersion: v2
 name: perun
-description: Event pipelines that keep running. Coordinators (Raft) and workers; a broker is not included.
+description: A fault-tolerant complex event processing cluster for MQTT. The broker is not included.
 type: application
 version: 0.1.0
 appVersion: 0.1.0
-kubeVersion: ">=1.28.0-0"      # numbers of pods as labels, numbers that begin with 1
+kubeVersion: ">=1.28.0-0"  # Required for the pod index label and StatefulSet start ordinals.

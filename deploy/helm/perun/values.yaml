@@ -1,36 +1,44 @@
-# Every setting, with what it is without you. An unknown or impossible one is refused (values.schema.json).
-image: perun:local              # docker/build.sh runtime makes it; push it to your registry and name it here
+# All settings and their defaults. values.schema.json rejects unknown settings and invalid values.
+image: perun:local  # Build the image with `docker/build.sh runtime` and push it to your registry.
 pullPolicy: IfNotPresent
 
-# Name of a Secret with api-keys.json, cluster-secret and worker-key (README.md). Without one the chart makes it, with random keys, and keeps it.
-# Needed where the cluster is not asked while the chart is rendered (Argo CD, `helm template`): the keys would be new ones each time.
+# Name of a Secret that contains api-keys.json, cluster-secret and worker-key (see deploy/k8s/README.md). If empty, the
+# chart generates random keys and keeps them across upgrades. Set this if you render the chart without cluster access
+# (Argo CD, `helm template`), because each rendering would generate new keys.
 existingSecret: ""
 
 coordinators:
-  replicas: 3                   # 1, 3 or 5: half of them, less one, may die
-  settings:                     # flags of `perun coordinator` without their dashes
-    state-wait: 60              # a pod needs longer than a process to come back to its disk
-  watchPods: false              # ask Kubernetes, too, which workers are gone. For those behind a proxy without WebSockets; makes a Role
+  replicas: 3  # Must be 1, 3, 5 or 7. Three replicas tolerate one failure, and five tolerate two.
+  settings:  # Flags for `perun coordinator`, without the leading dashes.
+    state-wait: 60  # Seconds to wait for a failed worker pod to restart before its pipelines' state is reset.
+  # Also detect terminated workers through the Kubernetes API. This is useful if a proxy blocks the workers' WebSocket
+  # connections. Enabling it creates a Role that can watch pods.
+  watchPods: false
   storage: 1Gi
-  storageClass: null            # null: that of the cluster
+  storageClass: null  # null selects the cluster's default storage class.
   resources:
     requests: { cpu: 100m, memory: 64Mi }
     limits: { memory: 256Mi }
-  pod: {}                       # more of the pods' spec: nodeSelector, tolerations, priorityClassName, imagePullSecrets ...
+  pod: {}  # Additional pod spec fields, such as nodeSelector, tolerations or imagePullSecrets.
 
 workers:
-  kind: StatefulSet             # each with a disk. Deployment: none; what pipelines remember is with their standbys only (deploy/k8s/README.md)
+  # StatefulSet gives each worker a persistent volume. With Deployment, workers have no persistent volume, and only
+  # standbys protect pipeline state (see deploy/k8s/README.md).
+  kind: StatefulSet
   replicas: 2
-  maxReplicas: 6                # above `replicas`: as many as their processor time asks for (needs metrics-server)
-  cpuPercent: 70                # of what they request, on average
-  settings: {}                  # flags of `perun server`
-  zone: spec.nodeName           # a standby runs in another zone. From Kubernetes 1.35 on: metadata.labels['topology.kubernetes.io/zone']
-  storage: 1Gi                  # of a StatefulSet
+  maxReplicas: 6  # A value above `replicas` enables autoscaling by CPU usage, which requires metrics-server.
+  cpuPercent: 70  # The autoscaler's target for average CPU usage, as a percentage of the CPU request.
+  settings: {}  # Flags for `perun worker`, without the leading dashes.
+  # The pod field that provides the worker's `zone` label. A standby is placed in a different zone from its primary. On
+  # Kubernetes 1.35 or later, you can use metadata.labels['topology.kubernetes.io/zone'].
+  zone: spec.nodeName
+  storage: 1Gi  # Volume size per worker. Applies only to a StatefulSet.
   storageClass: null
   resources:
     requests: { cpu: 500m, memory: 128Mi }
     limits: { memory: 512Mi }
   pod: {}
 
-# Who may use the API and the dashboard: peers of a NetworkPolicy, such as `- namespaceSelector: {}`. Empty: everybody who has a key.
+# NetworkPolicy peers that may reach the API and the dashboard, such as `- namespaceSelector: {}`. An empty list allows
+# all sources. Clients need an API key in either case.
 clients: []

@@ -68,7 +68,7 @@ spec:
 
 ---
 # Source: perun/templates/workers.yaml
-# One at a time: never a pipeline and its standby.
+# Evict one worker at a time, so that a primary and its standby never stop together.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -86,7 +86,7 @@ spec:
 
 ---
 # Source: perun/templates/coordinators.yaml
-# API and dashboard, of any coordinator that is ready.
+# Routes API and dashboard requests to any ready coordinator.
 apiVersion: v1
 kind: Service
 metadata:
@@ -104,7 +104,7 @@ spec:
 
 ---
 # Source: perun/templates/coordinators.yaml
-# The names by which coordinators find each other, before they are ready, too.
+# Headless service that lets coordinators resolve each other's names before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -153,8 +153,8 @@ metadata:
 spec:
   serviceName: perun-coordinator
   replicas: 1
-  podManagementPolicy: Parallel         # the first one is ready when the others have answered
-  ordinals: { start: 1 }                # a pod's number is its place in PERUN_RAFT_PEERS
+  podManagementPolicy: Parallel  # Start all pods together, because a coordinator needs its peers to become ready.
+  ordinals: { start: 1 }  # The pod ordinal is the Raft node id, a 1-based position in PERUN_RAFT_PEERS.
   selector:
     matchLabels:
       app.kubernetes.io/name: perun
@@ -251,7 +251,8 @@ spec:
 
 ---
 # Source: perun/templates/workers.yaml
-# A worker that comes back has its name and its disk again, and with them what its pipelines remember. SIGTERM hands pipelines over: no preStop.
+# A restarted worker keeps its id and volume, so it can restore pipeline state. No preStop hook is needed, because a
+# worker hands over its pipelines on SIGTERM.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -262,7 +263,7 @@ metadata:
 spec:
   serviceName: perun-worker
   replicas: 1
-  podManagementPolicy: Parallel         # after an outage all of them bring back what they have, not one after the other
+  podManagementPolicy: Parallel  # After an outage, start all workers together so that all journals are available.
   selector:
     matchLabels:
       app.kubernetes.io/name: perun
@@ -324,7 +325,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
           args:
-            - server
+            - worker
             - --bind=0.0.0.0
             - --coordinator=http://perun:9100
             - --worker-id=$(NAME)
@@ -347,7 +348,7 @@ spec:
             - { name: data, mountPath: /data }
             - { name: secret, mountPath: /secret, readOnly: true }
       volumes:
-        - name: secret          # what connectors name: "password": "file:plant-password"
+        - name: secret  # Secrets that connectors refer to, as in "password": "file:plant-password".
           secret: { secretName: perun-connectors, optional: true }
   volumeClaimTemplates:
     - metadata:

@@ -1,4 +1,5 @@
-# What perun.yaml is made with, from the Helm chart: one of each. The Secret is yours (../README.md).
+# Helm values used to generate perun.yaml, with one coordinator and one worker. You must create the Secret yourself (see
+# ../README.md).
 existingSecret: perun
 coordinators: { replicas: 1 }
 workers: { replicas: 1, maxReplicas: 1 }

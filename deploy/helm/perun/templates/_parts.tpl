@@ -1,4 +1,4 @@
-{{/* What coordinators and workers have in common. */}}
+{{/* Template helpers shared by coordinators and workers. */}}
 
 {{- define "perun.selector" -}}
 app.kubernetes.io/name: perun
@@ -9,7 +9,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{ .Values.existingSecret | default .Release.Name }}
 {{- end }}
 
-{{/* (list root values-of-the-role role): the rest of a pod's spec, beside its container. */}}
+{{/* Common pod spec fields. Takes a list of the root context, the component's values and the component's name. */}}
 {{- define "perun.pod" -}}
 {{- $root := index . 0 }}{{ $role := index . 1 }}{{ $component := index . 2 -}}
 enableServiceLinks: false
@@ -39,7 +39,7 @@ topologySpreadConstraints:
 {{- end }}
 {{- end }}
 
-{{/* (list root values-of-the-role): of its container. */}}
+{{/* Common container fields. Takes a list of the root context and the component's values. */}}
 {{- define "perun.container" -}}
 {{- $root := index . 0 }}{{ $role := index . 1 -}}
 image: {{ $root.Values.image }}
@@ -59,14 +59,14 @@ readinessProbe:
   timeoutSeconds: 2
 {{- end }}
 
-{{/* toJson: a million is no 1e+06. */}}
+{{/* Renders settings as command-line flags. toJson keeps large numbers from being printed as 1e+06. */}}
 {{- define "perun.settings" -}}
 {{- range $flag, $value := . }}
 - {{ printf "--%s=%v" $flag (kindIs "float64" $value | ternary (toJson $value) $value) | quote }}
 {{- end }}
 {{- end }}
 
-{{/* A disk for each pod. */}}
+{{/* Requests a persistent volume for each pod. */}}
 {{- define "perun.disk" -}}
 volumeClaimTemplates:
   - metadata:

@@ -3,7 +3,7 @@
 {{- range $n := untilStep 1 (int .Values.coordinators.replicas | add1 | int) 1 }}
 {{- $peers = append $peers (printf "http://%s-%d.%s:9100" $name $n $name) }}
 {{- end -}}
-# API and dashboard, of any coordinator that is ready.
+# Routes API and dashboard requests to any ready coordinator.
 apiVersion: v1
 kind: Service
 metadata:
@@ -17,7 +17,7 @@ spec:
   ports:
     - { name: http, port: 9100, targetPort: http }
 ---
-# The names by which coordinators find each other, before they are ready, too.
+# Headless service that lets coordinators resolve each other's names before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -43,8 +43,8 @@ metadata:
 spec:
   serviceName: {{ $name }}
   replicas: {{ .Values.coordinators.replicas }}
-  podManagementPolicy: Parallel         # the first one is ready when the others have answered
-  ordinals: { start: 1 }                # a pod's number is its place in PERUN_RAFT_PEERS
+  podManagementPolicy: Parallel  # Start all pods together, because a coordinator needs its peers to become ready.
+  ordinals: { start: 1 }  # The pod ordinal is the Raft node id, a 1-based position in PERUN_RAFT_PEERS.
   selector:
     matchLabels:
       {{- include "perun.selector" . | nindent 6 }}
@@ -73,7 +73,7 @@ spec:
             {{- include "perun.settings" . | trim | nindent 12 }}
             {{- end }}
             {{- if and (eq .Values.workers.kind "Deployment") (not (hasKey .Values.coordinators.settings "worker-remove-after")) }}
-            - --worker-remove-after=600          # each pod has a new name
+            - --worker-remove-after=600  # Deployment pods never reuse a worker id, so delete lost workers.
             {{- end }}
           env:
             - name: PERUN_RAFT_PEERS

@@ -7,7 +7,8 @@ metadata:
   name: {{ .Release.Name }}
   labels:
     {{- include "perun.selector" . | nindent 4 }}
-  annotations: { helm.sh/resource-policy: keep }        # the disks outlive the release, and need it
+  # Keep the Secret on uninstall, because the volumes are also kept and need the same keys.
+  annotations: { helm.sh/resource-policy: keep }
 type: Opaque
 data:
   {{- if $old }}

@@ -15,9 +15,11 @@ spec:
     - { name: metrics, port: 9090, targetPort: metrics }
 ---
 {{- if $hasDisk }}
-# A worker that comes back has its name and its disk again, and with them what its pipelines remember. SIGTERM hands pipelines over: no preStop.
+# A restarted worker keeps its id and volume, so it can restore pipeline state. No preStop hook is needed, because a
+# worker hands over its pipelines on SIGTERM.
 {{- else }}
-# No worker comes back: what its pipelines remember is with their standbys. SIGTERM hands pipelines over: no preStop.
+# These workers have no persistent volume, so only standbys protect pipeline state. No preStop hook is needed, because a
+# worker hands over its pipelines on SIGTERM.
 {{- end }}
 apiVersion: apps/v1
 kind: {{ .Values.workers.kind }}
@@ -33,11 +35,12 @@ spec:
   replicas: {{ .Values.workers.replicas }}
   {{- end }}
   {{- if $hasDisk }}
-  podManagementPolicy: Parallel         # after an outage all of them bring back what they have, not one after the other
+  podManagementPolicy: Parallel  # After an outage, start all workers together so that all journals are available.
   {{- else }}
   strategy:
-    rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }          # who takes over is there first
-  minReadySeconds: 30                   # as long as a pod may take to stop: never a pipeline and its standby
+    rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }  # Start the replacement before stopping a worker.
+  # Wait for one termination grace period between pods, so that a primary and its standby never stop together.
+  minReadySeconds: 30
   {{- end }}
   selector:
     matchLabels:
@@ -55,7 +58,7 @@ spec:
         - name: perun
           {{- include "perun.container" (list . .Values.workers) | nindent 10 }}
           args:
-            - server
+            - worker
             - --bind=0.0.0.0
             - --coordinator=http://{{ .Release.Name }}:9100
             - --worker-id=$(NAME)
@@ -83,7 +86,7 @@ spec:
             - { name: data, mountPath: /data }
             - { name: secret, mountPath: /secret, readOnly: true }
       volumes:
-        - name: secret          # what connectors name: "password": "file:plant-password"
+        - name: secret  # Secrets that connectors refer to, as in "password": "file:plant-password".
           secret: { secretName: {{ .Release.Name }}-connectors, optional: true }
   {{- if $hasDisk }}
   {{- include "perun.disk" .Values.workers | nindent 2 }}
@@ -91,7 +94,7 @@ spec:
         - { name: data, emptyDir: {} }
   {{- end }}
 ---
-# One at a time: never a pipeline and its standby.
+# Evict one worker at a time, so that a primary and its standby never stop together.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,4 +1,4 @@
-# As `ha`, with workers as a Deployment: they have no disks, and what pipelines remember is with their standbys.
+# Like the `ha` overlay, but workers run as a Deployment without volumes. Only standbys protect pipeline state.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../ha]

@@ -16,6 +16,7 @@ spec:
       resource: { name: cpu, target: { type: Utilization, averageUtilization: 70 } }
   behavior:
     scaleDown:
-      policies: [{ type: Pods, value: 1, periodSeconds: 60 }]          # never a pipeline and its standby
+      # Remove one pod at a time, so that a primary and its standby never stop together.
+      policies: [{ type: Pods, value: 1, periodSeconds: 60 }]
 
 

@@ -1,4 +1,4 @@
-# Three coordinators, and as many workers as there is work: any node may die.
+# Three coordinators and two to six autoscaled workers. This setup tolerates the failure of any one node.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../../base, autoscaler.yaml]
@@ -20,4 +20,4 @@ patches:
       apiVersion: apps/v1
       kind: StatefulSet
       metadata: { name: perun-worker }
-      spec: { replicas: null }              # the autoscaler's
+      spec: { replicas: null }  # The autoscaler sets the replica count.

@@ -1,4 +1,4 @@
-# One coordinator, one worker. What they know is on their disks; while one of them restarts, nothing else takes over.
+# One coordinator and one worker. Their data survives restarts, but there is no failover.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../../base]

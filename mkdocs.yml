@@ -1,0 +1,96 @@
+# Configuration of the documentation site. Preview it with `mkdocs serve`, or build it with `mkdocs build`.
+site_name: perun
+site_description: A fault-tolerant complex event processing cluster for MQTT
+site_dir: build/site
+strict: true
+use_directory_urls: false
+
+theme:
+  name: readthedocs
+  highlightjs: false  # The theme would load highlight.js from a CDN, and the site must work offline.
+
+plugins:
+  - search
+
+markdown_extensions:
+  - toc:
+      permalink: "#"
+
+nav:
+  - Home: README.md
+  - Getting started:
+      - getting-started/quickstart.md
+      - getting-started/first-rule.md
+      - getting-started/installation.md
+  - Concepts:
+      - concepts/overview.md
+      - concepts/guarantees.md
+      - concepts/glossary.md
+  - How-to guides:
+      - how-to/transform-and-route.md
+      - how-to/aggregate.md
+      - how-to/alarms.md
+      - how-to/detect-patterns.md
+      - how-to/test-rules.md
+      - how-to/deploy-rules.md
+  - Operations:
+      - operations/cluster.md
+      - operations/security.md
+      - operations/broker.md
+      - operations/sizing.md
+      - operations/backup.md
+      - operations/upgrade.md
+      - operations/monitoring.md
+      - operations/troubleshooting.md
+      - operations/runbooks.md
+      - operations/readiness.md
+  - Reference:
+      - VPL:
+          - reference/vpl/README.md
+          - reference/vpl/syntax.md
+          - reference/vpl/expressions.md
+          - reference/vpl/functions.md
+          - reference/vpl/streams.md
+          - reference/vpl/connectors.md
+          - reference/vpl/windows.md
+          - reference/vpl/joins.md
+          - reference/vpl/sequences.md
+          - reference/vpl/diagnostics.md
+          - reference/vpl/limits.md
+          - reference/vpl/examples.md
+      - REST API:
+          - reference/api/README.md
+          - reference/api/objects.md
+          - reference/api/workers.md
+          - reference/api/pipeline-groups.md
+          - reference/api/placement.md
+          - reference/api/connectors.md
+          - reference/api/cluster.md
+          - reference/api/worker-api.md
+      - reference/cli.md
+      - reference/options.md
+      - reference/metrics.md
+      - reference/log-events.md
+      - reference/dead-letters.md
+      - reference/routes.md
+      - reference/errors.md
+  - Internals:
+      - internals/architecture.md
+      - internals/control-protocol.md
+      - internals/compatibility.md
+      - Decision records:
+          - internals/adr/README.md
+          - internals/adr/0001-one-binary.md
+          - internals/adr/0002-embedded-raft.md
+          - internals/adr/0003-desired-state.md
+          - internals/adr/0004-worker-initiated-connections.md
+          - internals/adr/0005-client-id-fencing.md
+          - internals/adr/0006-fast-elections.md
+          - internals/adr/0007-json-commands-and-snapshots.md
+          - internals/adr/0008-custom-http-parser.md
+          - internals/adr/0009-immediate-commit-notification.md
+          - internals/adr/0010-forked-snapshots.md
+          - internals/adr/0011-state-transfer.md
+          - internals/adr/0012-custom-raft-io.md
+          - internals/adr/0013-standby-replication.md
+          - internals/adr/0014-rescale-barrier.md
